@@ -77,7 +77,7 @@ class WalStore:
         self._background: BackgroundJob | None = None
         self._seal_wanted = False
         self._sealed = True
-        self._flushed_number = 0
+        self.flushed_number = 0
         self._flushed_generation = 0
         self._reclaim = Reclaim(self._journal, self._write_behind.holding)
         self._starved = False
@@ -118,7 +118,7 @@ class WalStore:
             # that is torn at the same position.
             journal.generation = max(checkpoint.generation, scan.generation) + 1
             journal.next_number = scan.last_number + 1
-            self._flushed_number = scan.last_number
+            self.flushed_number = scan.last_number
             self._flushed_generation = scan.blocks[-1].header.generation if scan.blocks else checkpoint.flush_generation
             self._checkpoint_sequence = opened.sequence + 1
             self._checkpoint_wanted = bool(opened.problem)
@@ -314,7 +314,7 @@ class WalStore:
 
     def _flush_complete(self, job: FlushJob) -> None:
         self._flush = None
-        self._flushed_number = job.number
+        self.flushed_number = job.number
         generation = job.generation
         self._flushed_generation = generation
         holding = self._write_behind.holding
@@ -551,7 +551,7 @@ class WalStore:
             self._checkpoint_sequence,
             replay,
             self._journal.generation,
-            self._flushed_number,
+            self.flushed_number,
             self._flushed_generation,
             records,
             self._removals.pending + obsolete,

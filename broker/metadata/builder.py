@@ -52,6 +52,7 @@ def broker_record(broker: BrokerImage) -> r.BrokerRegistered:
         broker.directory_id,
         broker.generation,
         broker.feature_level,
+        broker.started_ms,
     )
 
 
@@ -123,6 +124,7 @@ class ImageBuilder:
             record.directory_id,
             record.generation,
             record.feature_level,
+            record.started_ms,
         )
         generations = self._writable("generations")
         generations[record.node_id] = max(record.generation, generations.get(record.node_id, 0))

@@ -29,6 +29,7 @@ class BrokerImage:
     directory_id: str = ""  # of its data directory; another id for the same node means a lost disk
     generation: int = 0  # upper half of its replica ids
     feature_level: int = 0  # records up to this level are known to its version
+    started_ms: int = 0  # wall-clock time; distinguishes two starts with the same incarnation. 0: unknown
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,6 +79,7 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
     cluster_id: str = ""
     feature_level: int = 0
     damaged_meta: int = -1
+    started_ms: int = 0
 
     def execute(self, draft: Draft) -> OperationResult:
         self._check_fields(draft.image.cluster_id)
@@ -100,6 +101,7 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
             self.directory_id,
             generation,
             self.feature_level,
+            self.started_ms,
         )
         if broker != known:
             draft.add(broker_record(broker))
@@ -114,6 +116,8 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
         """
         if self.incarnation != known.incarnation:
             return self.incarnation < known.incarnation
+        if self.started_ms and known.started_ms and self.started_ms != known.started_ms:
+            return True
         return self.incarnation > 0 and (self.host, self.port, self.raft_address) != (known.host, known.port, known.raft_address)
 
     def _check_fields(self, cluster_id: str) -> None:

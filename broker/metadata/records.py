@@ -42,6 +42,7 @@ class BrokerRegistered(RecordBase, frozen=True, omit_defaults=True):
     directory_id: str = ""
     generation: int = 0
     feature_level: int = 0
+    started_ms: int = 0
 
 
 class BrokerUnregistered(RecordBase, frozen=True, omit_defaults=True):

@@ -104,7 +104,16 @@ class Health:
         """What this node reports to the others."""
         base = self._base
         problems = tuple(self.own_problems())
-        return NodeReport(VERSION, base.wall_time_ms(), self.disk.free_bytes, problems, self._own_followers(), self._notes)
+        return NodeReport(
+            VERSION,
+            base.wall_time_ms(),
+            self.disk.free_bytes,
+            problems,
+            self._own_followers(),
+            self._notes,
+            base.incarnation,
+            base.store.flushed_number,
+        )
 
     def usual_time_ms(self) -> int:
         """The wall-clock time of the nodes that respond: their median, so that one wrong clock cannot end the time of deleted topics."""

@@ -56,6 +56,7 @@ class Joining:
     def __init__(self, base: NodeBase, progress: Progress) -> None:
         self._base = base
         self._progress = progress
+        self._started_ms = base.wall_time_ms()
         if problem := base.identities.repair():
             logger.warning("%s; it is written again", problem)
         self._identity = base.identities.load()
@@ -288,4 +289,5 @@ class Joining:
             generation=identity.generation if identity is not None else -1,
             cluster_id=identity.cluster_id if identity is not None else "",
             feature_level=FEATURE_LEVEL,
+            started_ms=self._started_ms,
         )

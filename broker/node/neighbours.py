@@ -32,7 +32,10 @@ class Follower(msgspec.Struct, frozen=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True):
-    """What a node reports about itself. Only from the leader of `__meta`: `followers`, and `task_notes`, what running tasks are doing."""
+    """What a node reports about itself. Only from the leader of `__meta`: `followers`, and `task_notes`, what running tasks are doing.
+
+    `incarnation`, `flushed_number`: its process and the last flush of its journal, see `node.older_copy`.
+    """
 
     version: str
     wall_ms: int
@@ -40,6 +43,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     problems: tuple[Problem, ...] = ()
     followers: tuple[Follower, ...] = ()
     task_notes: dict[int, str] = {}
+    incarnation: int = 0
+    flushed_number: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +102,11 @@ class Neighbours:
         """The newest reports of the nodes that respond."""
         oldest = self._clock.now_ms() - REPORT_VALID_MS
         return {node: found for node, found in self._received.items() if found.at_ms >= oldest and node not in self.absent}
+
+    def last_report(self, node: int) -> NodeReport | None:
+        """Also of a node that has stopped."""
+        received = self._received.get(node)
+        return received.report if received is not None else None
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second. A node counts as absent when it is missing in two calls in a row."""

@@ -29,6 +29,7 @@ from broker.node.inspector import Inspector
 from broker.node.joining import Joining
 from broker.node.member import Member
 from broker.node.movement import Movement
+from broker.node.older_copy import check_not_older, serve_remembered
 from broker.node.operations import Operations
 from broker.node.progress import Progress
 from broker.node.quorum import Quorum
@@ -150,6 +151,8 @@ class Node:
         await base.links.start(base.incarnation)
         joining = Joining(base, progress)
         joining.serve_peers()
+        serve_remembered(base, self.health.neighbours)
+        await check_not_older(base)
         found = await joining.find()
         member = Member(base, joining.create_meta(found), self.health.usual_time_ms)
         self._take_part(joining, member)

@@ -140,7 +140,7 @@ def test_a_process_stops_when_a_copy_of_its_directory_is_started_elsewhere(tmp_p
         first = cluster.nodes[next(n for n in cluster.nodes if (n == leader) == leads)]
         make_lonely_topic(cluster, first)
         kafka, raft, admin = free_ports(3)
-        copy = NodeProcess(first.node, tmp_path / "copy", (kafka, raft, admin), first.seeds, first.environment)
+        copy = NodeProcess(first.node, tmp_path / "copy", (kafka, raft, admin), "[]", first.environment)  # seeds might know of later writes
         first.send(signal.SIGSTOP)  # copy the files while the node is paused
         shutil.copytree(first.directory / "data", copy.directory / "data")
         first.send(signal.SIGCONT)

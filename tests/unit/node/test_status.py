@@ -28,6 +28,7 @@ from raft.core.core import Role
 from raft.core.membership import Membership
 from wal.entry import META_GROUP, group_id
 from wal.metrics import Histogram
+from wal.settings import WalSettings
 
 ORDERS = bytes(15) + b"\x07"
 
@@ -58,7 +59,16 @@ def node(tmp_path):
     produce.observe(1_500_000)
     sampler = Sampler()
     sampler.histograms["Produce", "fsync"].observe(700)
-    store = SimpleNamespace(groups={}, disk_full=False, space_needed_bytes=(96 << 20) + 1, memory_bytes=5, memory_limit_bytes=10)
+    store = SimpleNamespace(
+        groups={},
+        disk_full=False,
+        space_needed_bytes=(96 << 20) + 1,
+        memory_bytes=5,
+        memory_limit_bytes=10,
+        flushed_number=7,
+        cached_bytes=3,
+        settings=WalSettings(),
+    )
     base = SimpleNamespace(
         node_id=1,
         config=single_node(tmp_path),
