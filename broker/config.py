@@ -43,6 +43,9 @@ class RaftConfig:
     snapshot_log_size_threshold: int = 100_000
     log_compaction_threshold: int = 100_000
     max_snapshot_chunk_size_bytes: int = MIB
+    commit_batch_timeout_ms: int = 20
+    max_pending_entries: int = 100_000
+    max_pending_bytes: int = 64 * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +85,9 @@ class StorageConfig:
     snapshot_compression: str = "zstd"
     scrub_bytes_per_second: int = 4 * MIB
     scrub_interval_s: int = 86_400
+    snapshots_kept: int = 2
+    commit_batch_entries: int = 0  # 0: as the profile says
+    log_cache_bytes: int | None = None  # None: the default of the log
 
 
 @dataclass(frozen=True, slots=True)

@@ -239,6 +239,10 @@ def _check_relations(settings: Settings) -> None:
             f"cluster.raft.heartbeat_interval_ms ({beat}) must be less than a tenth of cluster.raft.election_timeout_ms ({election}); "
             f"write at most {max(1, (election - 1) // 10)}, or an election_timeout_ms of at least {beat * 10 + 1}"
         )
+    if 0 < (longest := settings.number("cluster.raft.election_timeout_max_ms")) < election * 6 // 5:
+        problems.append(f"cluster.raft.election_timeout_max_ms ({longest}) would let nodes campaign together; write at least {election * 6 // 5}")
+    if not settings.values["cluster.raft.pre_vote"]:
+        problems.append("cluster.raft.pre_vote cannot be false: a node that returns would end the terms of all working leaders; remove the key")
     message, chunk = settings.number("cluster.network.max_message_size"), settings.number("cluster.raft.max_snapshot_chunk_size")
     if message <= chunk:
         problems.append(f"cluster.network.max_message_size ({message}) must be more than cluster.raft.max_snapshot_chunk_size ({chunk})")
@@ -282,9 +286,7 @@ def _check_wal_dir(settings: Settings) -> None:
     """Refuse a log directory outside the data directory, which is not implemented."""
     given, expected = settings.text("cluster.storage.wal_dir"), _data_dir(settings) / "wal"
     if given and Path(given).absolute() != expected:
-        settings.problems.append(
-            f"cluster.storage.wal_dir is {given}, but the log is always in {expected}; make that a symbolic link or set data_dir"
-        )
+        settings.problems.append(f"cluster.storage.wal_dir is {given}, but the log is always in {expected}; to use another disk, move data_dir there")
 
 
 def _data_dir(settings: Settings) -> Path:
@@ -318,13 +320,30 @@ def _advertised_raft_address(settings: Settings, seeds: tuple[Seed, ...], host: 
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def _raft_config(settings: Settings) -> RaftConfig:
+    election_ms = settings.number("cluster.raft.election_timeout_ms")
+    return RaftConfig(
+        election_timeout_ms=election_ms,
+        election_timeout_ms_max=settings.number("cluster.raft.election_timeout_max_ms") or election_ms * 3 // 2,
+        commit_batch_timeout_ms=settings.number("cluster.raft.commit_batch_timeout_ms"),
+        max_pending_entries=settings.number("cluster.raft.max_pending_entries"),
+        max_pending_bytes=settings.number("cluster.raft.max_pending_bytes"),
+        heartbeat_interval_ms=settings.number("cluster.raft.heartbeat_interval_ms"),
+        max_payload_entries=settings.number("cluster.raft.max_payload_entries"),
+        enable_pipeline=settings.values["cluster.raft.enable_pipeline"] is True,
+        max_in_flight=settings.number("cluster.raft.max_in_flight"),
+        snapshot_log_size_threshold=settings.number("cluster.raft.snapshot_log_size_threshold"),
+        log_compaction_threshold=settings.number("cluster.raft.log_compaction_threshold"),
+        max_snapshot_chunk_size_bytes=settings.number("cluster.raft.max_snapshot_chunk_size"),
+    )
+
+
 def node_config(settings: Settings) -> NodeConfig:
     """Build the node's configuration from `settings`, which `load` has validated."""
     data_dir = _data_dir(settings)
     wal_dir, snapshot_dir = settings.text("cluster.storage.wal_dir"), settings.text("cluster.storage.snapshot_dir")
     raft_host, raft_port = split_address(settings.text("cluster.node_addr"), "cluster.node_addr")
     seeds = _seeds(settings)
-    election_ms = settings.number("cluster.raft.election_timeout_ms")
     network_section = settings.given("cluster.network.install_snapshot_timeout_secs") or not settings.given(
         "cluster.raft.install_snapshot_timeout_secs"
     )
@@ -342,6 +361,9 @@ def node_config(settings: Settings) -> NodeConfig:
             snapshot_compression=settings.text("cluster.storage.snapshot_compression"),
             scrub_bytes_per_second=settings.number("cluster.storage.scrub_bytes_per_second"),
             scrub_interval_s=settings.number("cluster.storage.scrub_interval_secs"),
+            snapshots_kept=settings.number("cluster.storage.snapshot_retention"),
+            commit_batch_entries=settings.number("cluster.raft.commit_batch_size"),
+            log_cache_bytes=settings.number("cluster.storage.log_cache_size") if settings.given("cluster.storage.log_cache_size") else None,
         ),
         kafka_host=settings.text("kafka_host"),
         kafka_port=settings.number("kafka_port"),
@@ -360,17 +382,7 @@ def node_config(settings: Settings) -> NodeConfig:
         advertised_raft_address=_advertised_raft_address(settings, seeds, raft_host, raft_port),
         cluster_enabled=enabled,
         seeds=seeds if enabled else (),
-        raft=RaftConfig(
-            election_timeout_ms=election_ms,
-            election_timeout_ms_max=election_ms * 3 // 2,
-            heartbeat_interval_ms=settings.number("cluster.raft.heartbeat_interval_ms"),
-            max_payload_entries=settings.number("cluster.raft.max_payload_entries"),
-            enable_pipeline=settings.values["cluster.raft.enable_pipeline"] is True,
-            max_in_flight=settings.number("cluster.raft.max_in_flight"),
-            snapshot_log_size_threshold=settings.number("cluster.raft.snapshot_log_size_threshold"),
-            log_compaction_threshold=settings.number("cluster.raft.log_compaction_threshold"),
-            max_snapshot_chunk_size_bytes=settings.number("cluster.raft.max_snapshot_chunk_size"),
-        ),
+        raft=_raft_config(settings),
         network=NetworkConfig(
             max_message_size_bytes=settings.number("cluster.network.max_message_size"),
             connect_timeout_ms=settings.number("cluster.network.connect_timeout_ms"),

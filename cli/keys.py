@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any
 
 from broker.config import MIB, NetworkConfig, RaftConfig
-from wal.settings import BLOCK_BYTES, PROFILES
+from wal.settings import BLOCK_BYTES, PROFILES, WalSettings
 
 Value = int | bool | str | tuple[str, ...]
 
@@ -121,7 +121,7 @@ _DEFINITIONS = (
         "cluster.raft.election_timeout_ms",
         Kind.INT,
         _RAFT.election_timeout_ms,
-        "Time without a heartbeat after which an election starts; up to half of it is added at random.",
+        "Time without a heartbeat after which an election starts, at least.",
         50,
         600_000,
     ),
@@ -132,6 +132,40 @@ _DEFINITIONS = (
         "Time between heartbeats; less than a tenth of the election timeout.",
         1,
         60_000,
+    ),
+    Key(
+        "cluster.raft.election_timeout_max_ms",
+        Kind.INT,
+        0,
+        "Upper end of the random election timeout; 0: one and a half times the lower.",
+        0,
+        1_200_000,
+    ),
+    Key("cluster.raft.pre_vote", Kind.BOOL, True, "Ask the others before an election raises the term. Cannot be turned off."),
+    Key("cluster.raft.commit_batch_size", Kind.INT, 0, "Most entries in one fsync; 0: as cluster.storage.wal_profile says.", 0, 20_000),
+    Key(
+        "cluster.raft.commit_batch_timeout_ms",
+        Kind.INT,
+        _RAFT.commit_batch_timeout_ms,
+        "Time for which records gather behind a running fsync.",
+        0,
+        1_000,
+    ),
+    Key(
+        "cluster.raft.max_pending_entries",
+        Kind.INT,
+        _RAFT.max_pending_entries,
+        "Uncommitted entries of a node; further records wait.",
+        100,
+        2**31 - 1,
+    ),
+    Key(
+        "cluster.raft.max_pending_bytes",
+        Kind.INT,
+        _RAFT.max_pending_bytes,
+        "Bytes of waiting records; above it producers are not read.",
+        MIB,
+        1024 * MIB,
     ),
     Key("cluster.raft.max_payload_entries", Kind.INT, _RAFT.max_payload_entries, "Entries in one message to a follower.", 1, 65_536),
     Key("cluster.raft.enable_pipeline", Kind.BOOL, _RAFT.enable_pipeline, "Send further messages before a follower has responded."),
@@ -176,7 +210,7 @@ _DEFINITIONS = (
     Key("cluster.network.tls_cert_file", Kind.TEXT, "", "Certificate for connections between nodes (PEM), which are then encrypted."),
     Key("cluster.network.tls_key_file", Kind.TEXT, "", "Private key of the certificate."),
     Key("cluster.network.tls_ca_file", Kind.TEXT, "", "Certificates of trusted authorities for connections between nodes."),
-    Key("cluster.storage.wal_dir", Kind.TEXT, "", "Directory of the log; unset: data_dir/wal."),
+    Key("cluster.storage.wal_dir", Kind.TEXT, "", "Directory of the log; always data_dir/wal."),
     Key("cluster.storage.snapshot_dir", Kind.TEXT, "", "Directory of snapshots; unset: data_dir/snapshots."),
     Key(
         "cluster.storage.wal_sync_mode",
@@ -195,6 +229,8 @@ _DEFINITIONS = (
     ),
     Key("cluster.storage.wal_segment_size", Kind.INT, 256 * MIB, "Maximum size of a segment.", 64 * 1024, 2**31 - 1),
     Key("cluster.storage.snapshot_compression", Kind.TEXT, "zstd", "Compression of snapshots.", choices=("zstd", "none")),
+    Key("cluster.storage.snapshot_retention", Kind.INT, 2, "Snapshots that are kept. The second one replaces a damaged newest one.", 2, 1_000),
+    Key("cluster.storage.log_cache_size", Kind.INT, WalSettings().cache_bytes, "Bytes of the newest records that stay in memory for readers."),
     Key("cluster.storage.scrub_bytes_per_second", Kind.INT, 4 * MIB, "Rate at which old segments are checked for damage; 0: never.", 0, 2**31 - 1),
     Key("cluster.storage.scrub_interval_secs", Kind.INT, 86_400, "How often all old segments are checked for damage, if the rate allows it.", 1),
     Key("workers.count", Kind.TEXT, "1", "Worker processes, each a broker of its own; auto: one per core.", env=("CLUSTER_WORKERS", "WORKERS")),

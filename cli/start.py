@@ -102,6 +102,10 @@ def prepare_directory(config: NodeConfig) -> None:
         raise _unusable(directory, error.strerror or str(error)) from error
     if not os.access(directory, os.W_OK | os.X_OK):
         raise _unusable(directory, "Permission denied")
+    segments = directory / "wal"
+    if segments.exists() and segments.stat().st_dev != directory.stat().st_dev:
+        text = f"{segments} is on another file system than {directory}, so files cannot be renamed between them; move the whole data directory there"
+        raise StartError(Exit.DATA_DIRECTORY, text)
 
 
 def _unusable(directory: Path, why: str) -> StartError:

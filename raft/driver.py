@@ -56,6 +56,9 @@ class DriverSettings(NamedTuple):
     """Entries that wait to be sent to one peer, over all groups. Larger than max_uncommitted_bytes, so that this limit never delays a commit."""
     max_catch_up_bytes: int = 64 << 20
     """Entries in memory for followers, over all peers: being read from disk or waiting to be sent. Above it no more old entries are read."""
+    max_uncommitted_entries: int = 100_000
+    gather_ms: int = 20
+    """Records that arrive during a flush wait for its end and become one entry. After this time they are sent anyway: other disks may be faster."""
 
 
 class Driver:
@@ -75,7 +78,7 @@ class Driver:
         dropped = self.catching_up.append_dropped
         self.post = Post(context, identity, world.network, settings.max_message_bytes, settings.max_waiting_bytes, dropped)
         self.elections = Elections(context, self.groups, world.random, self.post, events.on_peer_silent)
-        self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush)
+        self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)
         self._sessions = Sessions(context, self.groups, self.post, self.elections, world.network, events)
         receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events)
         self.ask = receiving.ask
@@ -185,7 +188,7 @@ class Driver:
         context, settings = self.context, self._settings
         dirty, context.dirty = context.dirty, []
         for position, group_id in enumerate(dirty):
-            if context.uncommitted_bytes >= settings.max_uncommitted_bytes:
+            if context.uncommitted_bytes >= settings.max_uncommitted_bytes or context.uncommitted_entries >= settings.max_uncommitted_entries:
                 context.dirty = dirty[position:] + context.dirty  # continues when something is committed
                 return
             if position == GROUPS_PER_TURN:
@@ -204,6 +207,7 @@ class Driver:
                 if group.core.propose((Entry(0, 0, kind, chunks, size, payload_crc, 0, record_count),)):
                     group.uncommitted.append((group.log.last_index, size))
                     context.uncommitted_bytes += size
+                    context.uncommitted_entries += 1
                     context.staged[group_id] = None
                     context.touched[group_id] = None
 

@@ -24,8 +24,6 @@ BACKGROUND_RETRY_MS = 500
 REPORT_EVERY_MS = 60_000
 SEAL_AFTER_MS = 200
 """The journal is sealed after this time without a flush. Recovery then knows that the last flush was complete, and reports damage in it."""
-SLOW_FLUSH_MS = 20
-"""Records that arrive during a flush wait for its end and become one entry. After this time they are sent anyway: other disks may be faster."""
 
 Promises = list[tuple[RaftGroup, Message]]
 
@@ -45,6 +43,7 @@ class Flushing:
         "_behind",
         "_clock",
         "_context",
+        "_gather_ms",
         "_groups",
         "_job",
         "_on_flush",
@@ -57,8 +56,11 @@ class Flushing:
         "_waiting",
     )
 
-    def __init__(self, context: Context, groups: dict[GroupId, RaftGroup], store: WalStore, post: Post, on_flush: Callable[[int, int], None]) -> None:
-        """`on_flush(milliseconds, size_bytes)` is called after each flush."""
+    def __init__(
+        self, context: Context, groups: dict[GroupId, RaftGroup], store: WalStore, post: Post, on_flush: Callable[[int, int], None], gather_ms: int
+    ) -> None:
+        """`on_flush(milliseconds, size_bytes)` is called after each flush. `gather_ms`: see `DriverSettings`."""
+        self._gather_ms = gather_ms
         self._context = context
         self._clock = context.clock
         self._groups = groups
@@ -77,7 +79,7 @@ class Flushing:
     @property
     def busy(self) -> bool:
         """Whether new entries should wait for the running flush."""
-        return self._job is not None and self._clock.now_ms() - self._started_ms < SLOW_FLUSH_MS
+        return self._job is not None and self._clock.now_ms() - self._started_ms < self._gather_ms
 
     @property
     def out(self) -> bool:

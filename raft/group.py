@@ -481,6 +481,7 @@ class RaftGroup:
         uncommitted = self.uncommitted
         while uncommitted and uncommitted[0][0] <= index:
             self._context.uncommitted_bytes -= uncommitted.pop(0)[1]
+            self._context.uncommitted_entries -= 1
 
     # -- roles ----------------------------------------------------------------------------------------------------
 
@@ -495,6 +496,7 @@ class RaftGroup:
         self.throttled = {}
         self._context.not_leading(self.group_id)
         self._context.uncommitted_bytes -= sum([size for _, size in self.uncommitted])
+        self._context.uncommitted_entries -= len(self.uncommitted)
         self.uncommitted.clear()  # the next leader decides their outcome
         if was_serving:
             self.machine.on_leadership(False)

@@ -57,9 +57,10 @@ def snapshot_index(name: str) -> int | None:
 class SnapshotStore:
     """The snapshot files in `directory`. Opening it removes unfinished snapshots; other files are left alone."""
 
-    __slots__ = ("_compression", "_fs", "directory")
+    __slots__ = ("_compression", "_fs", "_kept", "directory")
 
-    def __init__(self, fs: FileSystem, directory: str, compression: str = "zstd") -> None:
+    def __init__(self, fs: FileSystem, directory: str, compression: str = "zstd", kept: int = SNAPSHOTS_KEPT) -> None:
+        self._kept = kept
         self._fs = fs
         self.directory = directory.rstrip("/")
         self._compression = COMPRESSION_NONE if compression == "none" else COMPRESSION_ZSTD
@@ -69,7 +70,7 @@ class SnapshotStore:
                 fs.remove(f"{self.directory}/{name}")
 
     def write(self, index: int, term: int, data: bytes, configuration: bytes = b"", next_offset: int = 0) -> Snapshot:
-        """Write the snapshot at `index` durably, then remove all but the newest two. An error leaves no file behind."""
+        """Write the snapshot at `index` durably, then remove all but the newest `kept`. An error leaves no file behind."""
         stored = zstandard.ZstdCompressor(level=3).compress(data) if self._compression == COMPRESSION_ZSTD else data
         head = _HEAD.pack(
             SNAPSHOT_MAGIC,
@@ -136,8 +137,8 @@ class SnapshotStore:
                 self._fs.remove(f"{self.directory}/{snapshot_name(found)}")
 
     def keep_newest(self) -> None:
-        """Remove all but the newest two."""
-        for index in sorted(self._indexes(), reverse=True)[SNAPSHOTS_KEPT:]:
+        """Remove all but the newest `kept`."""
+        for index in sorted(self._indexes(), reverse=True)[self._kept :]:
             self._fs.remove(f"{self.directory}/{snapshot_name(index)}")
 
     def _indexes(self) -> list[int]:

@@ -238,6 +238,10 @@ class WalStore:
         log.is_staged = True
         self._dirty.append(log)
 
+    @property
+    def cached_bytes(self) -> int:
+        return self._write_behind.cached_bytes
+
     def queue_write_behind(self, log: GroupLog) -> None:
         self._write_behind.queue(log)
 

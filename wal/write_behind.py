@@ -31,7 +31,7 @@ class WriteBehind:
     segments.
     """
 
-    __slots__ = ("_cached", "_cached_bytes", "_describe", "_directory", "_fs", "_owner", "_settings", "_writer", "holding", "queued", "unsynced")
+    __slots__ = ("_cached", "_describe", "_directory", "_fs", "_owner", "_settings", "_writer", "cached_bytes", "holding", "queued", "unsynced")
 
     def __init__(self, owner: Owner, fs: FileSystem, directory: str, settings: WalSettings, describe: Describe) -> None:
         self._owner = owner
@@ -44,7 +44,7 @@ class WriteBehind:
         self.holding: dict[GroupLog, None] = {}
         self.unsynced: dict[str, None] = {}
         self._cached: deque[tuple[GroupLog, int, int]] = deque()  # (log, last index, bytes) of entries in a segment and still in memory
-        self._cached_bytes = 0
+        self.cached_bytes = 0
 
     def queue(self, log: GroupLog) -> None:
         log.is_queued = True
@@ -168,10 +168,10 @@ class WriteBehind:
         log.writable_bytes -= size
         self._owner.memory_bytes -= size
         self._cached.append((log, last.index, size))
-        self._cached_bytes += size
-        while self._cached and self._cached_bytes > self._settings.cache_bytes:
+        self.cached_bytes += size
+        while self._cached and self.cached_bytes > self._settings.cache_bytes:
             oldest, index, freed = self._cached.popleft()
-            self._cached_bytes -= freed
+            self.cached_bytes -= freed
             oldest.evict(index)
 
     def _queue_again(self, log: GroupLog) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Set
 
 from broker.coordinator.coordination import Coordination
+from broker.coordinator.runtime.coordinators import STORED_BYTES_MAX
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
 from broker.io.links import Links
@@ -63,7 +64,7 @@ class Member:
         self._base = base
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
-        memory = MemoryWatch(store, base.pressure, clock, base.memory.account("log"))
+        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account("log"), config.raft.max_pending_bytes)
         self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
         self.driver.catching_up.report_memory = base.memory.account("followers").set
         base.failure.stop_first(self.driver.stop)
@@ -88,7 +89,7 @@ class Member:
             check_retention=self.retention.check_soon,
             journal_full=lambda: store.disk_full and store.memory_is_short(),
         )
-        snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression)
+        snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression, config.storage.snapshots_kept)
         files = SnapshotFiles(base.files, snapshots)
         self.starts = LogStarts(self.driver, files, base.links.send_snapshot, store.entry_bytes_max)
 
@@ -150,6 +151,16 @@ class Member:
     def _partition(self, group: GroupId) -> Partition | None:
         """For markers of transactions, which also end in deleted topics that can be restored."""
         return self.replicas.by_id.get(group) or self.replicas.hidden.get(group)
+
+    def memory_parts(self) -> dict[str, tuple[int, int]]:
+        """(used bytes, limit) of the parts that have a limit of their own."""
+        store = self._base.store
+        return {
+            "log cache": (store.cached_bytes, store.settings.cache_bytes),
+            "pending entries": (self.memory.pending_bytes, self.memory.pending_bytes_max),
+            "state machine of groups": (self.coordination.groups.memory_bytes(), STORED_BYTES_MAX),
+            "state machine of transactions": (self.transactions.service.coordinators.memory_bytes(), STORED_BYTES_MAX),
+        }
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Apply a new metadata image."""
@@ -240,4 +251,7 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
     limits = CoreLimits(message_bytes, raft.max_in_flight if raft.enable_pipeline else 1, 64 << 20, raft.max_payload_entries)
     world = World(base.clock, base.sampler.timed(base.disk), base.links, base.random)
     own = NodeIdentity(bytes.fromhex(identity.cluster_id), base.node_id, base.incarnation)
-    return Driver(own, base.store, world, DriverSettings(timing, limits, max_message_bytes=message_bytes), events)
+    settings = DriverSettings(
+        timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
+    )
+    return Driver(own, base.store, world, settings, events)

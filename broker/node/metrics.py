@@ -49,6 +49,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
         yield from _copies(list(member.copying.copies()))
         yield from _scrubbing(member.scrubbing)
         yield from _consumers(member.consumer_lag)
+        yield from _memory_parts(member.memory_parts())
     yield from _limits(base)
     yield from _network(base.stats)
     yield _phases(base.sampler)
@@ -155,6 +156,12 @@ def _phases(sampler: Sampler) -> Family:
 
 def _by_topic(name: str, kind: str, help_text: str, values: Mapping[str, float]) -> Family:
     return Family(name, kind, help_text, tuple(Sample({"topic": topic}, value) for topic, value in sorted(values.items())))
+
+
+def _memory_parts(parts: Mapping[str, tuple[int, int]]) -> Iterator[Family]:
+    for name, (used, limit) in parts.items():
+        yield gauge("chronik_memory_part_bytes", "Memory of a part that has a limit of its own.", used, part=name)
+        yield gauge("chronik_memory_part_limit_bytes", "The limit of that part.", limit, part=name)
 
 
 def _limits(base: NodeBase) -> Iterator[Family]:

@@ -15,9 +15,11 @@ INTERVAL_MS = 10
 class MemoryWatch:
     """One per node. Called at each flush and whenever partitions take or propose batches."""
 
-    __slots__ = ("_account", "_clock", "_pressure", "_store", "_waiting", "pending_bytes")
+    __slots__ = ("_account", "_clock", "_pressure", "_store", "_waiting", "pending_bytes", "pending_bytes_max")
 
-    def __init__(self, store: WalStore, pressure: Pressure, clock: Clock, account: MemoryAccount) -> None:
+    def __init__(
+        self, store: WalStore, pressure: Pressure, clock: Clock, account: MemoryAccount, pending_bytes_max: int = PENDING_LIMIT_BYTES
+    ) -> None:
         """`account`: account of the log in the node's memory budget."""
         self._store = store
         self._pressure = pressure
@@ -25,6 +27,7 @@ class MemoryWatch:
         self._account = account
         self._waiting = False
         self.pending_bytes = 0
+        self.pending_bytes_max = pending_bytes_max
 
     def pending_bytes_changed(self, delta: int) -> None:
         """Count batches that are not proposed yet. Producers pause above the limit and resume below half of it."""
@@ -36,9 +39,9 @@ class MemoryWatch:
         store, pressure = self._store, self._pressure
         self._account.set(store.memory_bytes + self.pending_bytes)
         if pressure.paused:
-            if not store.memory_is_short() and self.pending_bytes < PENDING_LIMIT_BYTES // 2:
+            if not store.memory_is_short() and self.pending_bytes < self.pending_bytes_max // 2:
                 pressure.set(False)
-        elif store.memory_bytes > store.memory_limit_bytes or self.pending_bytes > PENDING_LIMIT_BYTES:
+        elif store.memory_bytes > store.memory_limit_bytes or self.pending_bytes > self.pending_bytes_max:
             pressure.set(True)
         if pressure.paused and not self._waiting:
             self._waiting = True

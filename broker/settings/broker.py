@@ -305,7 +305,7 @@ _OWN = (
         _T.LONG,
         "-1",
         "Not in Kafka: rebuild the replicas of a node on others when it has been away for this time; -1 = never (docs/membership.md).",
-        Range(-1, but_not=0),
+        Range(60_000, off=-1),
         acts=True,
     ),
     _dynamic(

@@ -38,17 +38,18 @@ _INTEGER_BITS = {SettingType.SHORT: 15, SettingType.INT: 31, SettingType.LONG: 6
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Numbers from `low` to `high`, both included; None = no bound. `but_not` is excluded."""
+    """Numbers from `low` to `high`, both included; None = no bound. `but_not` is excluded. `off` is allowed, too."""
 
     low: float | None = None
     high: float | None = None
     but_not: float | None = None
+    off: float | None = None
 
     def problem(self, value: SettingValue) -> str:
         """Why `value` is refused, "" when it is not."""
-        if isinstance(value, int | float):
+        if isinstance(value, int | float) and value != self.off:
             if self.low is not None and value < self.low:
-                return f"Value must be at least {self.low}"
+                return f"Value must be at least {self.low}" + ("" if self.off is None else f", or {self.off} to turn it off")
             if self.high is not None and value > self.high:
                 return f"Value must be no more than {self.high}"
             if value == self.but_not:

@@ -80,12 +80,17 @@ def connectivity_test(session: Session) -> Answer:
 
 
 def memory_stats(session: Session) -> Answer:
-    """Show what the memory of a node is used for."""
+    """Show what the memory of a node is used for.
+
+    The first components share one budget; `clients` are the connections. The last ones have limits of their own.
+    """
     metrics = session.admin().metrics()
     budget = metrics["chronik_memory_budget_bytes"][""]
     used = {name.partition('"')[2].rstrip('"'): value for name, value in metrics["chronik_memory_used_bytes"].items()}
     sizes: dict[str, tuple[float, float | None]] = {name: (value, None) for name, value in used.items()}
     sizes["all together"] = sum(used.values()), budget
+    for labels, value in metrics.get("chronik_memory_part_bytes", {}).items():
+        sizes[labels.partition('"')[2].rstrip('"')] = value, metrics["chronik_memory_part_limit_bytes"][labels]
     rows = [{"component": name, "used_bytes": int(value), "max_bytes": limit and int(limit)} for name, (value, limit) in sizes.items()]
     shown = [
         {"component": name, "used": size_text(int(value)), "max": size_text(int(limit)) if limit else None} for name, (value, limit) in sizes.items()

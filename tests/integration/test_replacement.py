@@ -16,12 +16,13 @@ from tests.processes import ProcessCluster, wait_until
 RECORDS, SIZE = 64, 64 << 10
 SLOW = 1 << 20
 ENVIRONMENT = {
-    "CHRONIK_KAFKA__CHRONIK_REPLACE_NODE_AFTER_MS": "3000",
+    "CHRONIK_KAFKA__CHRONIK_REPLACE_NODE_AFTER_MS": "60000",
     "CHRONIK_KAFKA__CHRONIK_MOVE_BYTES_PER_SECOND": str(SLOW),
 }
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.long
+@pytest.mark.timeout(400)
 def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, 4, ENVIRONMENT) as cluster:
         one, gone = cluster.nodes[1], cluster.nodes[4]
@@ -35,7 +36,7 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
         def task() -> dict[str, Any]:
             return next(iter(get(one, "/admin/tasks")), {})
 
-        wait_until("a task", task)
+        wait_until("a task", task, 180)
         begun = time.monotonic()
         assert task()["what"] == "replace node 4" and task()["bytes_per_second"] == SLOW
         wait_until("the reason in the health", lambda: "kraft-ctl task cancel 1" in one.get("/health")[1])

@@ -18,6 +18,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from broker.config import NodeConfig
 from broker.metadata.operations import NewTopic
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
@@ -35,7 +36,7 @@ PHASES = ("create", "settle", "idle", "restart", "settle again", "idle again")
 class Nodes:
     """Three nodes that serve, without clients."""
 
-    def __init__(self) -> None:
+    def __init__(self, configure: Callable[[NodeConfig], NodeConfig] = lambda config: config) -> None:
         self.cluster = cluster = WholeCluster(seed=2, nodes=3)
         cluster.late, cluster.seeds = 0, (1, 2, 3)
         self.scheduler = cluster.scheduler
@@ -43,7 +44,7 @@ class Nodes:
         self.partitions = 0
         for process in self.processes:
             process.settings = SETTINGS
-            process.configure = lambda config: replace(config, kafka={}, storage=replace(config.storage, scrub_interval_s=1_000_000))
+            process.configure = lambda config: configure(replace(config, kafka={}, storage=replace(config.storage, scrub_interval_s=1_000_000)))
         self._start()
         self.run_until(lambda: all(process.serving for process in self.processes))
 

@@ -5,13 +5,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from broker.metadata.operations import ConfigChange, LimitTask, SetConfigs
 from broker.metadata.tasks import DONE, REPLACE, RUNNING
-from broker.settings.broker import MOVE_RATE, REPLACE_AFTER
+from broker.settings.broker import BROKER_SETTINGS, MOVE_RATE, REPLACE_AFTER
+from broker.settings.definition import Range
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS, Operator
@@ -104,7 +107,9 @@ class Absence(Operator):
 
 def run(seed: int) -> Absence:
     absence = Absence(seed)
-    absence.run()
+    sooner = replace(BROKER_SETTINGS[REPLACE_AFTER], valid=Range(AFTER_MS, off=-1))  # minutes take too long to simulate
+    with patch.dict(BROKER_SETTINGS, {REPLACE_AFTER: sooner}):
+        absence.run()
     return absence
 
 

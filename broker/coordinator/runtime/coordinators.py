@@ -70,9 +70,13 @@ class Coordinators(Generic[M]):
             raise KafkaError(error)
         return cast(M, shard.machine)
 
+    def memory_bytes(self) -> int:
+        """Size of the stored state on this node."""
+        return sum(shard.machine.memory_bytes for shard in self._shards.values())
+
     def has_room(self, new: bool) -> bool:
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""
-        return sum(shard.machine.memory_bytes for shard in self._shards.values()) < STORED_BYTES_MAX * (3 if new else 4) // 4
+        return self.memory_bytes() < STORED_BYTES_MAX * (3 if new else 4) // 4
 
     def leading(self) -> list[M]:
         """Return the coordinators whose partitions this node leads. Each must still check whether it may respond."""

@@ -28,7 +28,6 @@ from raft.core.core import Role
 from raft.core.membership import Membership
 from wal.entry import META_GROUP, group_id
 from wal.metrics import Histogram
-from wal.settings import WalSettings
 
 ORDERS = bytes(15) + b"\x07"
 
@@ -66,8 +65,6 @@ def node(tmp_path):
         memory_bytes=5,
         memory_limit_bytes=10,
         flushed_number=7,
-        cached_bytes=3,
-        settings=WalSettings(),
     )
     base = SimpleNamespace(
         node_id=1,
@@ -127,7 +124,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     parts = {"retention": retention, "scrubbing": scrubbing, "copying": copying, "consumer_lag": watch}
-    node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, **parts)
+    node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, memory_parts=lambda: {"log cache": (3, 8)}, **parts)
     view = view_of(node)
     node.health.neighbours.absent = {3: Absence(1_799_999_990_000, "port 9093 is closed (ConnectionRefused)")}
     return view

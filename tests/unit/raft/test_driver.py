@@ -221,8 +221,18 @@ class TestCommit:
         leader.propose(b"a")
         assert not leader.group.is_replicated(frozenset())
 
-    def test_uncommitted_entries_are_limited(self) -> None:
-        stage = Stage(DriverSettings(max_uncommitted_bytes=250))
+    @pytest.mark.parametrize(("gather_ms", "entries"), [(20, 1), (0, 2)])
+    def test_records_gather_behind_a_flush_for_the_configured_time(self, gather_ms: int, entries: int) -> None:
+        stage = Stage(DriverSettings(gather_ms=gather_ms))
+        stage.lead()
+        for payload in (b"a", b"b"):
+            stage.propose(payload)
+            stage.turn()
+        assert stage.driver.context.uncommitted_entries == entries
+
+    @pytest.mark.parametrize("settings", [DriverSettings(max_uncommitted_bytes=250), DriverSettings(max_uncommitted_entries=3)])
+    def test_uncommitted_entries_are_limited(self, settings: DriverSettings) -> None:
+        stage = Stage(settings)
         stage.lead()
         for number in range(5):
             stage.propose(b"%d" % number + b"x" * 99)
@@ -234,7 +244,7 @@ class TestCommit:
         assert stage.log.last_index == 5 and stage.driver.context.uncommitted_bytes == 100, "proposals continue when an entry is committed"
         stage.receive(3, DEPOSED)
         stage.settle()
-        assert stage.driver.context.uncommitted_bytes == 0
+        assert stage.driver.context.uncommitted_bytes == stage.driver.context.uncommitted_entries == 0
 
 
 class TestPromises:
