@@ -9,6 +9,7 @@ from fastapi import APIRouter, Path, Response
 from admin_api import models
 from admin_api.answers import answer, lines
 from admin_api.changes import described
+from admin_api.tasks import STARTED
 from admin_api.view import ClusterDiagnostics
 
 Group = Annotated[str, Path(max_length=32_767)]
@@ -32,6 +33,21 @@ def diagnostic_routes(diagnostics: ClusterDiagnostics) -> APIRouter:
     async def trace(body: models.TraceRequest) -> Response:
         """Follow the next Produce request with a key through the cluster."""
         return answer(await diagnostics.trace(body.key, body.topic, body.wait_seconds))
+
+    @routes.post("/verify", tags=["diagnostics"], status_code=202, responses=STARTED)
+    async def verify() -> Response:
+        """Check all files of this node for damage. Returns the task."""
+        return answer(diagnostics.verify(), 202)
+
+    @routes.post("/diagnostics", tags=["diagnostics"], status_code=202, responses=STARTED)
+    async def collect() -> Response:
+        """Save the state of all nodes in an archive on this node. Returns the task."""
+        return answer(diagnostics.collect(), 202)
+
+    @routes.get("/diagnostics", tags=["diagnostics"], response_class=Response, responses={404: {"model": models.ErrorReport}})
+    async def archive() -> Response:
+        """The last archive of diagnostics, as .tar.gz."""
+        return Response(await diagnostics.archive(), media_type="application/gzip")
 
     @routes.get("/log", tags=["diagnostics"], response_class=Response)
     async def log() -> Response:

@@ -180,6 +180,7 @@ class Task(BaseModel):
     message: str
     at_a_time: int
     bytes_per_second: int | None
+    node_id: int | None
 
 
 class GroupSummary(BaseModel):

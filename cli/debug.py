@@ -6,20 +6,19 @@ import dataclasses
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
 from time import sleep
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.exits import Exit, StartError
+from cli.progress import progress_bar
 from cli.sizes import size_text
 
 if TYPE_CHECKING:
     from wal.contents import FrameInfo
 
 FOLLOW_S = 1.0
-Progress = Callable[[int, int], None]
 
 
 def plain(value: Any) -> Any:
@@ -118,7 +117,7 @@ def verify(path: Path, output_format: str) -> int:
     from wal import inspect
 
     try:
-        with progress_bar() as progress:
+        with progress_bar("verifying", "bytes") as progress:
             report = inspect.verify(path.absolute(), progress)
     except FileNotFoundError as error:
         raise _missing(path) from error
@@ -161,17 +160,3 @@ def _tree(value: Any, indent: str) -> Iterator[str]:
         else:
             shown = f"{item} ({size_text(item)})" if "bytes" in name and isinstance(item, int) and item >= 1024 else _cell(item)
             yield f"{indent}{name}: {shown}"
-
-
-@contextmanager
-def progress_bar() -> Iterator[Progress]:
-    """Show a progress bar if stderr is a terminal. Yields a function of (bytes done, total bytes)."""
-    if not sys.stderr.isatty():
-        yield lambda done, total: None
-        return
-    from rich.console import Console
-    from rich.progress import Progress as Bar
-
-    with Bar(console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task("verifying", total=None)
-        yield lambda done, total: bar.update(task, completed=done, total=total)

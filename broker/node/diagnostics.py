@@ -1,14 +1,18 @@
-"""Diagnostics for operators: lag of consumer groups, traces of single requests, CPU profiles."""
+"""Diagnostics for operators: lag of consumer groups, traces of single requests, CPU profiles, checks of files, archives for bug reports."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from broker.io.recent_log import recent_lines
+from broker.node import command_tasks
 from broker.node.base import NodeBase
+from broker.node.local_tasks import LocalTasks
 from broker.node.member import Member
 from broker.node.profiling import Profiler
 from broker.node.progress import Progress
@@ -21,7 +25,8 @@ Json = Mapping[str, Any]
 class Diagnostics:
     """Implements `admin_api.view.ClusterDiagnostics`."""
 
-    def __init__(self, base: NodeBase, progress: Progress) -> None:
+    def __init__(self, base: NodeBase, progress: Progress, tasks: LocalTasks) -> None:
+        self._tasks = tasks
         self._base = base
         self._progress = progress
         self.profiler = Profiler()
@@ -54,6 +59,23 @@ class Diagnostics:
             raise Refused("not_found", text, "produce one meanwhile, or wait longer; requests without acknowledgement (acks=0) are not traced")
         built: dict[str, Any] = msgspec.to_builtins(found)
         return built
+
+    def verify(self) -> Json:
+        """Check all files of this node. Returns the task."""
+        base = self._base
+        return self._tasks.start(f"verify node {base.node_id}", "bytes", partial(command_tasks.verify, base.config)).shown(base.wall_time_ms())
+
+    def collect(self) -> Json:
+        """Save the state of all nodes in an archive on this node. Returns the task."""
+        base = self._base
+        return self._tasks.start("collect diagnostics", "nodes", partial(command_tasks.collect, base.config)).shown(base.wall_time_ms())
+
+    async def archive(self) -> bytes:
+        """The last archive of `collect`."""
+        try:
+            return await asyncio.to_thread((self._base.config.data_dir / command_tasks.ARCHIVE).read_bytes)
+        except FileNotFoundError:
+            raise Refused("not_found", "this node has no archive of diagnostics", "POST /admin/diagnostics, and wait for the task") from None
 
     def log(self) -> Sequence[str]:
         """The last log lines of this node."""

@@ -9,6 +9,7 @@ import msgspec
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.base import NodeBase
 from broker.node.disk_watch import DiskWatch
+from broker.node.local_tasks import LocalTasks, TaskState
 from broker.node.neighbours import Follower, Neighbours, NodeReport
 from broker.node.problem_log import ProblemLog
 from broker.node.problems import (
@@ -49,6 +50,7 @@ class Health:
         self._base = base
         self._progress = progress
         self._notes = notes
+        self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[object, int, list[Problem]] = (None, -1, [])  # see `_partition_problems`
@@ -113,6 +115,7 @@ class Health:
             self._notes,
             base.incarnation,
             base.store.flushed_number,
+            tuple(self.local_tasks.states.values()),
         )
 
     def usual_time_ms(self) -> int:
@@ -126,6 +129,11 @@ class Health:
             return self._notes
         received = self.neighbours.reports().get(self.leader_id())
         return received.report.task_notes if received is not None else {}
+
+    def tasks_of_nodes(self) -> list[TaskState]:
+        """The tasks of this node and of the others that respond, the oldest first."""
+        reported = [task for received in self.neighbours.reports().values() for task in received.report.tasks]
+        return sorted([*self.local_tasks.states.values(), *reported], key=lambda task: (task.started_ms, task.id))
 
     # -- problems ---------------------------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import AT_A_TIME, DECOMMISSION, REASSIGN, REBALANCE, RESTART, RUNNING, default_rate, progress_of
 from broker.node.base import NodeBase
 from broker.node.health import Health
+from broker.node.local_tasks import TaskState
 from broker.node.problems import named, nodes_text
 from broker.node.refused import Refused
 from raft.core.replica_id import NO_NODE
@@ -29,6 +30,7 @@ from wal.entry import META_GROUP
 Json = Mapping[str, Any]
 
 METHOD_SIZES = "node.sizes"
+METHOD_CANCEL = "node.cancel"
 CALL_TIMEOUT_MS = 3_000
 CHANGE_TIMEOUT_MS = 30_000
 _CODES = {
@@ -47,6 +49,12 @@ def refusal(error: KafkaError) -> Refused:
     return Refused(code, error.message, hint)
 
 
+def _state_of(image: MetadataImage, task: TaskImage, note: str) -> TaskState:
+    done, total, unit = progress_of(image, task)
+    message, rate = note if task.state == RUNNING else task.message, task.bytes_per_second or None
+    return TaskState(str(task.task_id), task.what, unit, task.started_ms, task.ended_ms, task.state, done, total, message, task.at_a_time, rate)
+
+
 class Movement:
     """Implements `admin_api.view.ClusterTasks`. A plan is a list of moves: topic, partition, current and new replicas, and size in bytes."""
 
@@ -60,7 +68,11 @@ class Movement:
         async def sizes(_sender: int, _payload: bytes) -> bytes:
             return msgspec.msgpack.encode(self._own_sizes())
 
+        async def cancel(_sender: int, id_: bytes) -> bytes:
+            return msgspec.msgpack.encode(await self._health.local_tasks.cancel(id_.decode()))
+
         self._base.links.serve(METHOD_SIZES, sizes)
+        self._base.links.serve(METHOD_CANCEL, cancel)
 
     # -- plans ------------------------------------------------------------------------------------------------------
 
@@ -193,29 +205,10 @@ class Movement:
     # -- running tasks ------------------------------------------------------------------------------------------------
 
     def tasks(self) -> Sequence[Json]:
-        """The running task and the last ones that ended; the same on every node."""
-        image, notes = self._base.image(), self._health.task_notes()
-        return [self._status(image, task, notes.get(task.task_id, "")) for task in image.tasks.values()]
-
-    def _status(self, image: MetadataImage, task: TaskImage, note: str) -> Json:
-        progress = progress_of(image, task)
-        running = task.state == RUNNING
-        seconds = max(0, (self._base.wall_time_ms() if running else task.ended_ms) - task.started_ms) / 1000
-        rate = progress.done / seconds if seconds else 0.0
-        return {
-            "id": str(task.task_id),
-            "what": task.what,
-            "state": task.state,
-            "done": progress.done,
-            "total": progress.total,
-            "unit": progress.unit,
-            "seconds": round(seconds),
-            "per_second": round(rate, 3),
-            "seconds_left": round((progress.total - progress.done) / rate) if rate and running else None,
-            "message": note if running else task.message,
-            "at_a_time": task.at_a_time,
-            "bytes_per_second": task.bytes_per_second or None,
-        }
+        """The running tasks and the last ones that ended: those of the cluster, then those of single nodes."""
+        image, notes, now_ms = self._base.image(), self._health.task_notes(), self._base.wall_time_ms()
+        stored = [_state_of(image, task, notes.get(task.task_id, "")) for task in image.tasks.values()]
+        return [task.shown(now_ms) for task in (*stored, *self._health.tasks_of_nodes())]
 
     def task(self, id_: str) -> Json:
         found = next((task for task in self.tasks() if task["id"] == id_), None)
@@ -225,15 +218,33 @@ class Movement:
 
     async def cancel_task(self, id_: str) -> Json:
         """End a task. Moves that have begun are taken back."""
-        return await self._change(id_, lambda task_id: CancelTask(task_id, self._base.wall_time_ms()))
+        node = self._running(id_)["node_id"]
+        if node is None:
+            return await self._change(id_, lambda task_id: CancelTask(task_id, self._base.wall_time_ms()))
+        try:
+            if node == self._base.node_id:
+                state = await self._health.local_tasks.cancel(id_)
+            else:
+                state = msgspec.msgpack.decode(await self._base.links.call(node, METHOD_CANCEL, id_.encode(), CALL_TIMEOUT_MS), type=TaskState | None)
+        except OSError as error:
+            raise Refused("node_unreachable", f"node {node} does not respond: {error}", "try again; its tasks end when it stops") from error
+        if state is None:
+            raise Refused("not_found", f"task {id_} has ended with the process of node {node}", "see /admin/tasks")
+        return state.shown(self._base.wall_time_ms())
+
+    def _running(self, id_: str) -> Json:
+        task = self.task(id_)
+        if task["state"] != RUNNING:
+            raise Refused("not_running", f"task {id_} is not running", "see /admin/tasks")
+        return task
 
     async def limit_task(self, id_: str, at_a_time: int | None, bytes_per_second: int | None) -> Json:
         """Change the limits of a running task. None: as before."""
+        if self._running(id_)["node_id"] is not None:
+            raise Refused("refused", f"task {id_} moves no partitions, so it has no limits", "wait for it, or cancel it")
         return await self._change(id_, lambda task_id: LimitTask(task_id, at_a_time, bytes_per_second))
 
     async def _change(self, id_: str, operation: Callable[[int], CancelTask | LimitTask]) -> Json:
-        if self.task(id_)["state"] != RUNNING:
-            raise Refused("not_running", f"task {id_} is not running", "see /admin/tasks")
         self._image()
         try:
             change = operation(int(id_))

@@ -12,6 +12,7 @@ import msgspec
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
+from broker.node.local_tasks import TaskState
 from broker.node.problems import Problem
 from raft.api import Clock
 
@@ -45,6 +46,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     task_notes: dict[int, str] = {}
     incarnation: int = 0
     flushed_number: int = 0
+    tasks: tuple[TaskState, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

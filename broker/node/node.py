@@ -139,7 +139,7 @@ class Node:
         self.view = NodeView(self.base, self.progress, self.health)
         watched = (self.health.run, self._watch_groups)
         self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups)
-        self.diagnostics = Diagnostics(self.base, self.progress)
+        self.diagnostics = Diagnostics(self.base, self.progress, self.health.local_tasks)
         self._warnings = SettingWarnings()
         self._clients: ClientSide | None = None
         self._admin: AdminServer | None = None
@@ -245,6 +245,7 @@ class Node:
         await base.links.stop()
         base.disk.stop(DISK_GRACE_FAILED_S if failed else DISK_GRACE_S)
         base.store.close()
+        await self.health.local_tasks.stop()
 
 
 async def run_node(

@@ -12,9 +12,11 @@ from typing import Any
 from broker.errors import ErrorCode, KafkaError
 from broker.io.log_levels import current_levels, parse_levels, set_levels
 from broker.metadata.controller import sleep
+from broker.metadata.tasks import DONE, FAILED
 from broker.node.base import NodeBase
 from broker.node.deleted_topics import DeletedTopics
 from broker.node.health import Health
+from broker.node.local_tasks import TaskState
 from broker.node.member import Member
 from broker.node.problems import named
 from broker.node.progress import Progress
@@ -165,17 +167,27 @@ class Operations:
         }
 
     async def snapshot(self) -> Json:
-        """Write a snapshot of the metadata on this node."""
+        """Write a snapshot of the metadata on this node, as a task, and wait for it."""
+        meta, tasks = self._member().meta, self._health.local_tasks
+        before = meta.snapshot_index
+        task = tasks.start(f"snapshot on node {self._base.node_id}", "snapshots", self._write_snapshot)
+        await tasks.wait(task.id)
+        if task.state != DONE:
+            raise Refused("snapshot_failed" if task.state == FAILED else "refused", task.message or f"task {task.id} was cancelled", "try again")
+        return {**self.snapshot_info(), "created": meta.snapshot_index > before, "task": task.id}
+
+    async def _write_snapshot(self, task: TaskState) -> str:
         member = self._member()
         meta, group, clock = member.meta, member.meta_group, self._base.clock
-        wanted, created = group.applied_index, False
+        wanted, task.total = group.applied_index, 1
         end_ms = clock.now_ms() + CHANGE_TIMEOUT_MS
         while meta.snapshot_index < wanted:
-            created = meta.make_snapshot(group) or created
+            meta.make_snapshot(group)
             if clock.now_ms() >= end_ms:
                 raise Refused("snapshot_failed", f"no snapshot of index {wanted} was written in time", "see the log of this node; check its disk")
             await sleep(clock, POLL_MS)
-        return {**self.snapshot_info(), "created": created}
+        task.done = 1
+        return f"index {meta.snapshot_index}"
 
     async def compact(self) -> Json:
         """Write a snapshot and trim the metadata's log of this node behind it."""

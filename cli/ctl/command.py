@@ -139,6 +139,7 @@ BOTH = (KAFKA[0], *_ACCESS, _parameter("admin", AdminFlag, LOCAL_ADMIN), *_COMMO
 """Flags of commands that speak the Kafka protocol, and show more of Chronik clusters."""
 ADMIN = (_parameter("admin", AdminFlag, LOCAL_ADMIN), *_COMMON)
 """Flags of commands that use the admin API."""
+ADMIN_TOKEN = (_parameter("token", TokenFlag, None), *ADMIN)
 ADMIN_READ = (_parameter("watch", WatchFlag, False), *ADMIN)
 ADMIN_CHANGE = (
     _parameter("admin", AdminFlag, LOCAL_ADMIN),
@@ -227,6 +228,7 @@ __all__ = [
     "ADMIN",
     "ADMIN_CHANGE",
     "ADMIN_READ",
+    "ADMIN_TOKEN",
     "BOTH",
     "KAFKA",
     "LOCAL",

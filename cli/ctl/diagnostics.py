@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from cli.ctl.command import ADMIN, Answer, CommandError, Exit, Session, command
+from cli.ctl.command import ADMIN_TOKEN, Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.task import run_on_node
+from cli.progress import progress_bar
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
@@ -24,7 +26,7 @@ SECRETS = ("token", "password", "secret", "credential")
 
 def add_to(app: typer.Typer) -> None:
     """Add the command to the top level."""
-    command(app, "collect-diagnostics", ADMIN)(collect_diagnostics)
+    command(app, "collect-diagnostics", ADMIN_TOKEN)(collect_diagnostics)
 
 
 def collect_diagnostics(
@@ -32,19 +34,27 @@ def collect_diagnostics(
     output: Annotated[
         Path | None, typer.Option("--output", help="File to write. Default: chronik-diagnostics-TIME.tar.gz.", show_default=False)
     ] = None,
+    node: Annotated[int | None, typer.Option("--node", help="Let this node collect it, as a task, and keep it in its data directory.")] = None,
 ) -> Answer:
     """Save the state of all nodes in one archive.
 
     For a bug report. Begins with FINDINGS.txt, which lists all problems. Contains the last log lines of the nodes, but no records and no secrets.
     """
+    if node is not None:
+        if output is not None:
+            raise usage("with --node the archive stays on the node; leave out --output, and download /admin/diagnostics from it")
+        return run_on_node(session, node, "/admin/diagnostics")
     admin = session.admin()
     files = dict(_ask(admin, "cluster", CLUSTER_ROUTES))
     findings: list[str] = []
-    for member in admin.get("/admin/cluster/members"):
-        name = f"node-{member['node_id']}"
-        found = dict(_ask(admin.for_node(member), name, NODE_ROUTES))
-        files |= found
-        findings += _findings(name, found)
+    members = admin.get("/admin/cluster/members")
+    with progress_bar("collecting", "nodes") as progress:
+        for done, member in enumerate(members, 1):
+            name = f"node-{member['node_id']}"
+            found = dict(_ask(admin.for_node(member), name, NODE_ROUTES))
+            files |= found
+            findings += _findings(name, found)
+            progress(done, len(members))
     path = output or Path(time.strftime("chronik-diagnostics-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
     text = "\n".join(findings or ["no problems"]) + "\n"
     with tarfile.open(path, "w:gz") as archive:
@@ -53,7 +63,7 @@ def collect_diagnostics(
             data = content.encode()
             entry.size, entry.mtime = len(data), int(time.time())
             archive.addfile(entry, io.BytesIO(data))
-    return Answer({"path": str(path), "files": len(files) + 1, "findings": findings}, [*findings, f"wrote {path}"])
+    return Answer({"path": str(path), "files": len(files) + 1, "nodes": len(members), "findings": findings}, [*findings, f"wrote {path}"])
 
 
 def _ask(admin: Admin, folder: str, routes: tuple[str, ...]) -> Iterator[tuple[str, str]]:

@@ -95,7 +95,7 @@ def clear_pending_config_change(
     What they have done stays. The replicas are not lost.
     """
     admin = session.admin()
-    running = [one for one in admin.get("/admin/tasks") if one["state"] == "running"]
+    running = [one for one in admin.get("/admin/tasks") if one["state"] == "running" and one.get("node_id") is None]
     if not running:
         return Answer([], ["no change is pending"])
     session.confirm(f"Cancel {', '.join(one['what'] for one in running)}?", yes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import time
 from collections.abc import Mapping
@@ -11,8 +12,10 @@ import typer
 
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
+from cli.progress import ProgressLines
 
 POLL_S = 0.5
+BAR_WIDTH = 20
 TASKS = {"id": "ID", "what": "WHAT", "state": "STATE", "done": "DONE", "total": "TOTAL", "seconds_left": "SECONDS LEFT", "message": "MESSAGE"}
 
 app = typer.Typer(help="Show and cancel long work of the cluster.", rich_markup_mode=None, no_args_is_help=True)
@@ -50,8 +53,8 @@ def _status_of(session: Session, task_id: str, exists: bool) -> Any:
 
 
 def follow(session: Session, task_id: str, exists: bool = True) -> Answer:
-    """Wait for the end of a task. Shows its progress on standard error if that is a terminal."""
-    shown = sys.stderr.isatty()
+    """Wait for the end of a task. Shows its progress on standard error: a bar on a terminal, otherwise JSON lines."""
+    shown, lines = sys.stderr.isatty(), ProgressLines()
     while True:
         task = _status_of(session, task_id, exists)
         if task["state"] != "running":
@@ -59,8 +62,17 @@ def follow(session: Session, task_id: str, exists: bool = True) -> Answer:
                 print("\r\x1b[K", end="", file=sys.stderr, flush=True)
             return Answer(task, [describe(task)], Exit.OK if task["state"] == "done" else Exit.FAILED)
         if shown:
-            print(f"\r\x1b[K{describe(task)}", end="", file=sys.stderr, flush=True)
+            bar = "#" * (BAR_WIDTH * task["done"] // max(1, task["total"]))
+            line = f"[{bar:{BAR_WIDTH}}] {describe(task)}"[: shutil.get_terminal_size().columns - 1]
+            print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
+        else:
+            lines.maybe_print(task)
         time.sleep(POLL_S)
+
+
+def run_on_node(session: Session, node_id: int, path: str) -> Answer:
+    """Start a task of one node, and wait for its end."""
+    return follow(session, session.admin().one_node(node_id).post(path, {})["id"])
 
 
 @command(app, "list", ADMIN_READ)

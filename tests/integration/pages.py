@@ -168,6 +168,7 @@ class Runner:
         return command.replace("localhost:8080", f"127.0.0.1:{self._node.admin}").replace(DATA, str(self._node.directory / "data"))
 
     def _as_documented(self, text: str) -> str:
+        text = re.sub(r'^{"progress": .*\n', "", text, flags=re.MULTILINE)  # a bar on a terminal, which disappears
         for shown, real in self._addresses():
             text = re.sub(rf"{re.escape(real)}(?= *  )", lambda _, new=shown, width=len(real): new.ljust(width), text)  # type: ignore[misc]
             text = text.replace(real, shown).replace(f"port {real.partition(':')[2]} ", f"port {shown.partition(':')[2]} ")

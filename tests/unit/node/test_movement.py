@@ -34,7 +34,7 @@ def movement(replica: Replica, alive: set[int]) -> Movement:
         wall_time_ms=lambda: 1_000,
         settings={},
     )
-    health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict)
+    health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict, tasks_of_nodes=list)
     return Movement(base, health)
 
 
