@@ -17,7 +17,9 @@ PASSWORD = "CHRONIKCTL_PASSWORD"
 SYSTEM = "system"
 
 
-def access_of(user: str | None = None, sasl_mechanism: str | None = MECHANISMS[0], tls_ca: str | None = None, tls_cert: str | None = None) -> Access:
+def access_of(
+    user: str | None = None, sasl_mechanism: str | None = "SCRAM-SHA-512", tls_ca: str | None = None, tls_cert: str | None = None
+) -> Access:
     """From the flags of a command. Asks for the password if it is not in the environment."""
     login = None
     if user:

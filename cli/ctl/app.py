@@ -13,6 +13,7 @@ from cli.ctl import (
     bench,
     cluster,
     config,
+    context,
     data,
     diagnostics,
     doctor,
@@ -42,6 +43,7 @@ app = typer.Typer(
 app.add_typer(topic.app, name="topic")
 app.add_typer(group.app, name="group")
 app.add_typer(config.app, name="config")
+app.add_typer(context.app, name="context")
 app.add_typer(task.app, name="task")
 app.add_typer(user.app, name="user")
 app.add_typer(acl.app, name="acl")
@@ -71,13 +73,13 @@ def help_text(arguments: Sequence[str], name: str) -> str | None:
     if last != "--help":
         return None
     found = typer.main.get_command(app)
-    context = typer.Context(found, info_name=name)
+    place = typer.Context(found, info_name=name)
     for word in words:
         inner = getattr(found, "commands", {}).get(word)
         if inner is None:
             return None
-        found, context = inner, typer.Context(inner, info_name=word, parent=context)
-    return found.get_help(context)
+        found, place = inner, typer.Context(inner, info_name=word, parent=place)
+    return found.get_help(place)
 
 
 def main() -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from cli.ctl.contexts import with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
 
@@ -29,7 +30,7 @@ CHANGE_TIMEOUT_S = 60.0
 WATCH_S = 2.0
 
 ServersFlag = Annotated[
-    str,
+    str | None,
     typer.Option(
         "--bootstrap-server",
         "-b",
@@ -39,7 +40,7 @@ ServersFlag = Annotated[
     ),
 ]
 AdminFlag = Annotated[
-    str,
+    str | None,
     typer.Option(
         "--admin",
         "-a",
@@ -55,7 +56,9 @@ UserFlag = Annotated[
     str | None,
     typer.Option("--user", envvar="CHRONIKCTL_USER", help="Log in as this user. The password is in $CHRONIKCTL_PASSWORD, or is asked for."),
 ]
-MechanismFlag = Annotated[str, typer.Option("--sasl-mechanism", envvar="CHRONIKCTL_SASL_MECHANISM", help="SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN.")]
+MechanismFlag = Annotated[
+    str | None, typer.Option("--sasl-mechanism", envvar="CHRONIKCTL_SASL_MECHANISM", help="SCRAM-SHA-512 (default), SCRAM-SHA-256 or PLAIN.")
+]
 TlsCaFlag = Annotated[
     str | None,
     typer.Option("--tls-ca", envvar="CHRONIKCTL_TLS_CA", help="Use TLS, and trust this file of certificates; system: those of this machine."),
@@ -63,6 +66,7 @@ TlsCaFlag = Annotated[
 TlsCertFlag = Annotated[
     str | None, typer.Option("--tls-cert", envvar="CHRONIKCTL_TLS_CERT", help="File with a certificate of the client and its private key.")
 ]
+ContextFlag = Annotated[str | None, typer.Option("--context", envvar="CHRONIKCTL_CONTEXT", help="Use the addresses and the login of this context.")]
 WatchFlag = Annotated[bool, typer.Option("--watch", "-w", help="Repeat every two seconds until Ctrl-C.")]
 FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, json or yaml.")]
 TimeoutFlag = Annotated[float, typer.Option("--timeout", help="Seconds to wait for responses, including retries.", min=0.1)]
@@ -126,28 +130,38 @@ def _parameter(name: str, annotation: Any, default: Any) -> inspect.Parameter:
 
 LOCAL = (_parameter("output_format", FormatFlag, "text"),)
 """Flags of commands that contact nobody."""
-_COMMON = (*LOCAL, _parameter("timeout_s", TimeoutFlag, TIMEOUT_S))
+_CONTEXT = _parameter("context", ContextFlag, None)
+_COMMON = (_CONTEXT, *LOCAL, _parameter("timeout_s", TimeoutFlag, TIMEOUT_S))
 _ACCESS = (
     _parameter("user", UserFlag, None),
-    _parameter("sasl_mechanism", MechanismFlag, "SCRAM-SHA-512"),
+    _parameter("sasl_mechanism", MechanismFlag, None),
     _parameter("tls_ca", TlsCaFlag, None),
     _parameter("tls_cert", TlsCertFlag, None),
 )
-KAFKA = (_parameter("servers", ServersFlag, LOCAL_CLUSTER), *_ACCESS, *_COMMON)
+KAFKA = (_parameter("servers", ServersFlag, None), *_ACCESS, *_COMMON)
 """Flags of commands that speak the Kafka protocol."""
-BOTH = (KAFKA[0], *_ACCESS, _parameter("admin", AdminFlag, LOCAL_ADMIN), *_COMMON)
+BOTH = (KAFKA[0], *_ACCESS, _parameter("admin", AdminFlag, None), *_COMMON)
 """Flags of commands that speak the Kafka protocol, and show more of Chronik clusters."""
-ADMIN = (_parameter("admin", AdminFlag, LOCAL_ADMIN), *_COMMON)
+ADMIN = (_parameter("admin", AdminFlag, None), *_COMMON)
 """Flags of commands that use the admin API."""
 ADMIN_TOKEN = (_parameter("token", TokenFlag, None), *ADMIN)
-ADMIN_READ = (_parameter("watch", WatchFlag, False), *ADMIN)
+WATCH = _parameter("watch", WatchFlag, False)
+ADMIN_READ = (WATCH, *ADMIN)
 ADMIN_CHANGE = (
-    _parameter("admin", AdminFlag, LOCAL_ADMIN),
+    _parameter("admin", AdminFlag, None),
     _parameter("token", TokenFlag, None),
+    _CONTEXT,
     *LOCAL,
     _parameter("timeout_s", TimeoutFlag, CHANGE_TIMEOUT_S),
 )
 """Flags of commands that change the cluster over the admin API. A node responds when the change is done."""
+
+
+def session_of(flags: Mapping[str, Any]) -> Session:
+    """From the common flags of a command; None: not given. Raises CommandError."""
+    given = with_context(flags)
+    access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
+    return Session(**given, access=access)
 
 
 def command(
@@ -161,10 +175,9 @@ def command(
         def run(**values: Any) -> None:
             flags = {parameter.name: values.pop(parameter.name) for parameter in common}
             watch = flags.pop("watch", False)
-            access = {parameter.name: flags.pop(parameter.name) for parameter in _ACCESS if parameter.name in flags}
 
             def once() -> int:
-                return execute(lambda: function(Session(**flags, access=access), **values), flags["output_format"])
+                return execute(lambda: function(session_of(flags), **values), flags["output_format"])
 
             raise typer.Exit(repeat(once) if watch else once())
 
@@ -232,6 +245,7 @@ __all__ = [
     "BOTH",
     "KAFKA",
     "LOCAL",
+    "WATCH",
     "Answer",
     "CommandError",
     "Exit",

@@ -6,7 +6,8 @@ import os
 
 import typer
 
-from cli.ctl.command import LOCAL_CLUSTER, Session
+from cli.ctl.command import session_of
+from cli.ctl.contexts import with_context
 from cli.ctl.exits import explain
 
 TIMEOUT_S = 2.0
@@ -25,12 +26,12 @@ def groups(context: typer.Context, incomplete: str) -> list[str]:
 def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
     """Nothing if the cluster does not respond: an error message would end up in the command line."""
     try:
-        access = {name: context.params.get(name) for name in ("user", "sasl_mechanism", "tls_ca", "tls_cert")}
+        flags = with_context({name: context.params.get(name) for name in ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert")})
         from cli.ctl.access import PASSWORD  # slow to import
 
-        if access["user"] and PASSWORD not in os.environ:
+        if flags.get("user") and PASSWORD not in os.environ:
             return []
-        with Session(timeout_s=TIMEOUT_S, servers=context.params.get("servers") or LOCAL_CLUSTER, access=access).kafka() as client:
+        with session_of({**flags, "timeout_s": TIMEOUT_S}).kafka() as client:
             if kind == "topic":
                 from cli.kafka.topics import list_topics
 

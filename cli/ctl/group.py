@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from cli.ctl import complete
-from cli.ctl.command import BOTH, Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.command import BOTH, KAFKA, WATCH, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.lag import REASONS, of_group
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration
@@ -35,7 +35,7 @@ PARTITIONS = {
 RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_offset": "NEW OFFSET", "change": "CHANGE"}
 
 
-@command(app, "list")
+@command(app, "list", (WATCH, *KAFKA))
 def list_groups(session: Session) -> Answer:
     """List all groups."""
     from cli.kafka import groups
@@ -47,7 +47,7 @@ def list_groups(session: Session) -> Answer:
     return Answer(rows, text, Exit.FAILED if silent else Exit.OK)
 
 
-@command(app, "describe", BOTH)
+@command(app, "describe", (WATCH, *BOTH))
 def describe(session: Session, name: Name) -> Answer:
     """Show state, members, and the lag of each partition.
 

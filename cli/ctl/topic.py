@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from cli.ctl import complete
-from cli.ctl.command import ADMIN_CHANGE, BOTH, Answer, Session, command, pairs, usage
+from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
 from cli.ctl.output import counted, table
 
 app = typer.Typer(help="Manage topics.", rich_markup_mode=None, no_args_is_help=True)
@@ -35,7 +35,7 @@ DELETED = {"topic": "TOPIC", "partitions": "PARTITIONS", "deleted_seconds_ago": 
 GROUPS = {"group": "GROUP", "state": "STATE", "lag": "LAG"}
 
 
-@command(app, "list", BOTH)
+@command(app, "list", (WATCH, *BOTH))
 def list_topics(
     session: Session,
     internal: Annotated[bool, typer.Option("--internal", help="Include internal topics, such as __consumer_offsets.")] = False,
@@ -52,7 +52,7 @@ def list_topics(
     return Answer(rows, table(rows, SUMMARY) if rows else ["no topics"])
 
 
-@command(app, "describe")
+@command(app, "describe", (WATCH, *KAFKA))
 def describe(session: Session, name: Name) -> Answer:
     """Show partitions, settings and groups.
 

@@ -153,6 +153,7 @@ class Runner:
             "PATH": f"{self._programs}{os.pathsep}{os.environ['PATH']}",
             "CHRONIKCTL_BOOTSTRAP_SERVERS": self.cluster.bootstrap,
             "CHRONIKCTL_ADMIN": admin,
+            "CHRONIKCTL_CONFIG": str(self._folder / "contexts.json"),
             "NODE_LOG": str(node.log),
         }
 

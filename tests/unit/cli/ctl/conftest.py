@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -27,3 +28,11 @@ def node() -> Iterator[Node]:
     found.server.shutdown()
     thread.join()
     found.server.server_close()
+
+
+@pytest.fixture(autouse=True)
+def contexts_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """No test may reach the current cluster of the developer."""
+    monkeypatch.delenv("CHRONIKCTL_CONFIG", raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    return tmp_path / "chronik" / "contexts.json"

@@ -1,0 +1,78 @@
+"""`kraft-ctl context`: names for clusters."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated
+
+import typer
+
+from cli.ctl.command import LOCAL, Answer, Session, command, usage
+from cli.ctl.contexts import FIELDS, Contexts
+from cli.ctl.output import table
+
+COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
+
+app = typer.Typer(help="Keep addresses of clusters by name.", rich_markup_mode=None, no_args_is_help=True)
+Name = Annotated[str, typer.Argument(help="Name of the context.", show_default=False)]
+
+
+@command(app, "set", LOCAL)
+def set_context(
+    session: Session,
+    name: Name,
+    servers: Annotated[str | None, typer.Option("--bootstrap-server", "-b", help="Brokers, as host:port,host:port.")] = None,
+    admin: Annotated[str | None, typer.Option("--admin", "-a", help="Admin addresses, as host:port,host:port.")] = None,
+    token: Annotated[str | None, typer.Option("--token", help="admin.token of the nodes.")] = None,
+    user: Annotated[str | None, typer.Option("--user", help="User to log in as. Passwords are not stored.")] = None,
+    sasl_mechanism: Annotated[str | None, typer.Option("--sasl-mechanism", help="SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN.")] = None,
+    tls_ca: Annotated[str | None, typer.Option("--tls-ca", help="File of trusted certificates, or system.")] = None,
+    tls_cert: Annotated[str | None, typer.Option("--tls-cert", help="File with certificate and key of the client.")] = None,
+) -> Answer:
+    """Create or change a context.
+
+    An empty value removes what was stored.
+    """
+    contexts = Contexts()
+    files = [os.path.abspath(file) if file and file != "system" else file for file in (tls_ca, tls_cert)]
+    given = dict(zip(FIELDS, (servers, admin, token, user, sasl_mechanism, *files), strict=True))
+    merged = contexts.named.get(name, {}) | {key: value for key, value in given.items() if value is not None}
+    if not merged.get("servers") and not merged.get("admin"):
+        raise usage("a context needs an address; add --bootstrap-server or --admin")
+    contexts.named[name] = {key: value for key, value in merged.items() if value}
+    contexts.save()
+    return Answer({"name": name}, [f"saved context {name}"])
+
+
+@command(app, "use", LOCAL)
+def use(session: Session, name: Annotated[str | None, typer.Argument(help="Name of the context. Default: none.")] = None) -> Answer:
+    """Choose the context of further commands."""
+    contexts = Contexts()
+    if name is not None:
+        contexts.get(name)
+    contexts.current = name
+    contexts.save()
+    return Answer({"name": name}, [f"commands use context {name}" if name else "commands use the local cluster"])
+
+
+@command(app, "list", LOCAL)
+def list_contexts(session: Session) -> Answer:
+    """List the contexts, without their tokens."""
+    contexts = Contexts()
+    rows = [
+        {"name": name, "current": name == contexts.current, **{key: one.get(key) for key in FIELDS if key != "token"}}
+        for name, one in sorted(contexts.named.items())
+    ]
+    return Answer(rows, table(rows, COLUMNS) if rows else ["no contexts"])
+
+
+@command(app, "delete", LOCAL)
+def delete(session: Session, name: Name) -> Answer:
+    """Delete a context."""
+    contexts = Contexts()
+    contexts.get(name)
+    del contexts.named[name]
+    if contexts.current == name:
+        contexts.current = None
+    contexts.save()
+    return Answer({"name": name}, [f"deleted context {name}"])
