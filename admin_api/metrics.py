@@ -12,7 +12,7 @@ from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
-from broker.metrics import Family, Sample
+from broker.metrics import PIECE_SAMPLES, Family, Sample
 from wal.metrics import Histogram
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -31,8 +31,13 @@ class MetricsText:
         return self._render(tuple(self._families()))
 
     async def render_aside(self) -> bytes:
-        """The same, but the text is made on a thread, so that thousands of series do not hold the event loop."""
-        return await asyncio.to_thread(self._render, tuple(self._families()))
+        """The same, but collected in pieces and written on a thread, so that thousands of series do not hold the event loop."""
+        families = []
+        for family in self._families():
+            families.append(family)
+            if len(family.samples) >= PIECE_SAMPLES:
+                await asyncio.sleep(0)
+        return await asyncio.to_thread(self._render, families)
 
     def _render(self, families: Sequence[Family]) -> bytes:
         return "".join(_lines(families)).encode() + generate_latest(self._process)

@@ -8,6 +8,8 @@ from typing import NamedTuple
 from wal.metrics import Histogram
 
 GAUGE, COUNTER, HISTOGRAM = "gauge", "counter", "histogram"
+PIECE_SAMPLES = 250
+"""Other work of the event loop may run after a family with so many samples. Long families are made in pieces of this size."""
 
 
 class Sample(NamedTuple):

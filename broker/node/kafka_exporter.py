@@ -7,10 +7,10 @@ metadata reports what concerns the whole cluster. So nothing is reported twice.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import groupby, islice
 
 from broker.metadata.image import MetadataImage
-from broker.metrics import GAUGE, Family, Sample, gauge
+from broker.metrics import GAUGE, PIECE_SAMPLES, Family, Sample, gauge
 from broker.node.consumer_lag import GroupLag
 from broker.node.member import Member
 
@@ -23,6 +23,10 @@ _PARTITION = {
     "kafka_topic_partition_under_replicated_partition": "1 if replicas are missing or behind.",
     "kafka_topic_partition_leader_is_preferred": "1 if the leader is the first replica.",
 }
+_OFFSET = {"kafka_consumergroup_current_offset": "Committed offset.", "kafka_consumergroup_lag": "Records that the group has not read yet."}
+_SUM = {"kafka_consumergroup_lag_sum": "Records of a whole topic that the group has not read yet."}
+
+Row = tuple[Mapping[str, str], Sequence[float]]
 
 
 def families(member: Member, image: MetadataImage, node_id: int, is_controller: bool) -> Iterator[Family]:
@@ -31,12 +35,20 @@ def families(member: Member, image: MetadataImage, node_id: int, is_controller: 
         yield gauge("kafka_brokers", "Brokers of the cluster.", len(image.brokers))
         counts = tuple(Sample({"topic": name}, len(topic.partitions)) for name, topic in sorted(image.topics.items()))
         yield Family("kafka_topic_partitions", GAUGE, "Partitions of a topic.", counts)
-    yield from _partitions(member, image, node_id)
-    yield from _groups(member.consumer_lag.groups)
+    yield from _in_pieces(_PARTITION, _partitions(member, image, node_id))
+    groups = list(member.consumer_lag.groups.values())
+    yield from _in_pieces(_OFFSET, _offsets(groups))
+    yield from _in_pieces(_SUM, _sums(groups))
 
 
-def _partitions(member: Member, image: MetadataImage, node_id: int) -> Iterator[Family]:
-    rows: list[tuple[Mapping[str, str], Sequence[float]]] = []
+def _in_pieces(series: Mapping[str, str], rows: Iterator[Row]) -> Iterator[Family]:
+    """`series`: descriptions by name, in the order of the values of a row."""
+    while piece := list(islice(rows, PIECE_SAMPLES)):
+        for place, (name, help_text) in enumerate(series.items()):
+            yield Family(name, GAUGE, help_text, tuple(Sample(labels, values[place]) for labels, values in piece))
+
+
+def _partitions(member: Member, image: MetadataImage, node_id: int) -> Iterator[Row]:
     for name, topic in sorted(image.topics.items()):
         for one in topic.partitions:
             partition = member.replicas.by_id.get(one.group_id)
@@ -44,23 +56,16 @@ def _partitions(member: Member, image: MetadataImage, node_id: int) -> Iterator[
                 continue
             wanted, in_sync = len(one.replicas), len(partition.isr())
             values = (partition.high_watermark, partition.log_start_offset, node_id, wanted, in_sync, in_sync < wanted, one.replicas[0] == node_id)
-            rows.append(({"topic": name, "partition": str(one.partition)}, values))
-    for place, (series, help_text) in enumerate(_PARTITION.items()):
-        yield Family(series, GAUGE, help_text, tuple(Sample(labels, values[place]) for labels, values in rows))
+            yield {"topic": name, "partition": str(one.partition)}, values
 
 
-def _groups(groups: Mapping[str, GroupLag]) -> Iterator[Family]:
-    offsets: list[Sample] = []
-    lags: list[Sample] = []
-    sums: list[Sample] = []
-    for group in groups.values():
-        for topic, found in groupby(group.partitions, key=lambda one: one.topic):
-            partitions = list(found)
-            sums.append(Sample({"consumergroup": group.group, "topic": topic}, sum(one.lag for one in partitions)))
-            for one in partitions:
-                labels = {"consumergroup": group.group, "topic": topic, "partition": str(one.partition)}
-                offsets.append(Sample(labels, one.offset))
-                lags.append(Sample(labels, one.lag))
-    yield Family("kafka_consumergroup_current_offset", GAUGE, "Committed offset.", tuple(offsets))
-    yield Family("kafka_consumergroup_lag", GAUGE, "Records that the group has not read yet.", tuple(lags))
-    yield Family("kafka_consumergroup_lag_sum", GAUGE, "The same, for a whole topic.", tuple(sums))
+def _offsets(groups: Sequence[GroupLag]) -> Iterator[Row]:
+    for group in groups:
+        for one in group.partitions:
+            yield {"consumergroup": group.group, "topic": one.topic, "partition": str(one.partition)}, (one.offset, one.lag)
+
+
+def _sums(groups: Sequence[GroupLag]) -> Iterator[Row]:
+    for group in groups:
+        for topic, partitions in groupby(group.partitions, key=lambda one: one.topic):
+            yield {"consumergroup": group.group, "topic": topic}, (sum(one.lag for one in partitions),)
