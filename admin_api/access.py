@@ -91,4 +91,6 @@ class Guard:
             response = error(401, refused.code, str(refused), refused.hint, {"WWW-Authenticate": "Bearer", "Connection": "close"})
             await response(scope, receive, send)
             return
-        await self._app(scope, receive, send)
+        # `curl -d` calls every body a form. Real forms come from web pages, which `check` has refused by their Origin.
+        headers = [(name, value) for name, value in scope["headers"] if name != b"content-type"]
+        await self._app({**scope, "headers": [*headers, (b"content-type", b"application/json")]}, receive, send)

@@ -78,7 +78,11 @@ def _run(arguments: Sequence[str]) -> int:
         return run(load(flags, os.environ, find_file(config, os.environ)))
     collector.resume()
     from cli.app import app
+    from cli.help import help_text
 
+    if (text := help_text(app, arguments, "chronik-server")) is not None:
+        print(text)
+        return 0
     app(list(arguments), prog_name="chronik-server")
     return 0
 

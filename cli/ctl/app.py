@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import typer
@@ -30,6 +29,7 @@ from cli.ctl import (
     topic,
     user,
 )
+from cli.help import help_text
 
 NAMES = ("kraft-ctl", "chronikctl")
 
@@ -64,29 +64,11 @@ diagnostics.add_to(app)
 recovery.add_to(app)
 
 
-def help_text(arguments: Sequence[str], name: str) -> str | None:
-    """The help of the command that `arguments` name, None if they are not `COMMAND --help`.
-
-    Typer would parse the flags first, for which it imports pydantic: that takes longer than everything else.
-    """
-    *words, last = arguments or [""]
-    if last != "--help":
-        return None
-    found = typer.main.get_command(app)
-    place = typer.Context(found, info_name=name)
-    for word in words:
-        inner = getattr(found, "commands", {}).get(word)
-        if inner is None:
-            return None
-        found, place = inner, typer.Context(inner, info_name=word, parent=place)
-    return found.get_help(place)
-
-
 def main() -> None:
     """Run the command of this process, and exit."""
     name = Path(sys.argv[0]).name
     name = name if name in NAMES else NAMES[0]
-    text = help_text(sys.argv[1:], name)
+    text = help_text(app, sys.argv[1:], name)
     if text is not None:
         print(text)
         return

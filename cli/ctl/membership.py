@@ -60,13 +60,15 @@ def step_down(
 def add_voter(
     session: Session,
     node_id: NodeOption,
-    address: Annotated[str, typer.Option("--address", help="Its Raft address, as host:port; helps to say why it has not joined.")] = "",
+    address: Annotated[str, typer.Option("--address", help="Its Raft address, as host or host:port; helps to say why it has not joined.")] = "",
 ) -> Answer:
     """Wait until a new node has joined and votes.
 
     Start the node first, with an empty data directory, its own node_id, and seed_nodes.
     """
     admin = session.admin()
+    if address and ":" not in address:
+        address += ":9093"
     admin.post("/admin/cluster/add-learner", {"node_id": node_id, "addr": address})
     found = admin.post("/admin/cluster/promote", {"node_id": node_id})
     return Answer(found, [f"node {node_id} is a {found['state']}"])

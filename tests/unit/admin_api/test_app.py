@@ -340,3 +340,9 @@ def test_labels_are_escaped_and_families_are_merged():
     families = (gauge("lag", "Lag.", 1, group='a"b\\c\nd'), gauge("up", "Up.", 1), gauge("lag", "Lag.", 2, group="e"))
     lines = MetricsText(lambda: families).render().decode().splitlines()
     assert lines[:5] == ["# HELP lag Lag.", "# TYPE lag gauge", r'lag{group="a\"b\\c\nd"} 1.0', 'lag{group="e"} 2.0', "# HELP up Up."]
+
+
+async def test_json_from_curl_needs_no_content_type_but_forms_of_other_pages_are_refused(client):
+    path, body, form = "/admin/cluster/transfer-leader", '{"target_node_id":2}', {"Content-Type": "application/x-www-form-urlencoded"}
+    assert (await client.post(path, content=body, headers=form)).json()["moved"][0]["leader"] == 2
+    assert (await client.post(path, content=body, headers={**form, "Origin": "http://example.com"})).status_code == 401

@@ -15,9 +15,10 @@ from typer.testing import CliRunner
 from benchmarks.ports import free_ports
 from broker.errors import ErrorCode
 from broker.protocol.errors import ProtocolError
-from cli.ctl.app import app, help_text
+from cli.ctl.app import app
 from cli.ctl.command import Answer, Session, command, repeat
 from cli.ctl.exits import CommandError, Exit, explain
+from cli.help import help_text
 from cli.kafka.connection import UnsupportedApiError
 from cli.kafka.errors import RefusedError, UnreachableError, check
 
@@ -45,7 +46,7 @@ def commands(found: typer.Typer, path: tuple[str, ...] = ()) -> Iterator[tuple[s
 def test_every_command_has_help(path: tuple[str, ...]) -> None:
     result = CliRunner().invoke(app, [*path, "--help"], prog_name="kraft-ctl")
     assert result.exit_code == 0, result.exception
-    assert result.stdout.splitlines()[0] == (help_text([*path, "--help"], "kraft-ctl") or "").splitlines()[0]
+    assert result.stdout.splitlines()[0] == (help_text(app, [*path, "--help"], "kraft-ctl") or "").splitlines()[0]
     if path and path[-1] not in {one.name for one in app.registered_groups}:
         assert "--format" in result.stdout
 
