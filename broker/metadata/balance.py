@@ -1,8 +1,9 @@
-"""Plans moves that give every broker its share: as many replicas, as much data, as many preferred leaders, and each partition on different racks.
+"""Plans moves that give every broker its share: as many replicas, as much data and load, as many preferred leaders, on different racks.
 
 Greedy, and each step is an improvement, so it ends, and a balanced cluster gets an empty plan. Racks come first: a partition never uses fewer racks
 than before. Then the numbers of replicas get within one of each other, then sizes get within SIZE_TOLERANCE of the mean by exchanging replicas, then
-leaders are evened out by a new order of replicas, which moves no data. Pure.
+leaders are evened out by a new order of replicas, which moves no data. Load comes last, for replicas and for leaders: its exchanges keep
+numbers and sizes even. Replicas of removed brokers get new places before all this. Pure.
 """
 
 from __future__ import annotations
@@ -16,6 +17,11 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.records import PartitionMove
 
 SIZE_TOLERANCE = 0.05
+LOAD_TOLERANCE = 0.1
+LOAD_IGNORED = 100_000
+"""Bytes per second. A smaller difference between brokers is not worth a move."""
+BUSY_CANDIDATES_MAX = 20
+LOAD_STEPS_MAX = 100
 CANDIDATES_MAX = 500
 """Replicas that are compared for one step, so that a plan for thousands of partitions takes about a second."""
 
@@ -25,7 +31,7 @@ Place = tuple[bytes, int]
 class _Plan:
     """The replicas as planned so far, and what each broker has then. Only `put` changes them."""
 
-    def __init__(self, image: MetadataImage, brokers: Collection[int], sizes: Mapping[Place, int]) -> None:
+    def __init__(self, image: MetadataImage, brokers: Collection[int], sizes: Mapping[Place, int], led: Collection[Place]) -> None:
         self.brokers = sorted(brokers)
         self.racks = {broker: image.brokers[broker].rack or broker for broker in image.brokers}
         self.replicas: dict[Place, tuple[int, ...]] = {}
@@ -33,10 +39,14 @@ class _Plan:
         self.bytes = dict.fromkeys(image.brokers, 0)
         self.of_topic: Counter[tuple[int, bytes]] = Counter()
         self.sizes = sizes
+        self.before: dict[Place, tuple[int, ...]] = {}
         for topic in image.topics.values():
             for partition in topic.partitions:
-                if not (partition.original or partition.leaving) and all(broker in image.brokers for broker in partition.replicas):
-                    self.put((topic.topic_id, partition.partition), partition.replicas)
+                if not (partition.original or partition.leaving or partition.group_id in image.lost):
+                    place, kept = (topic.topic_id, partition.partition), tuple(broker for broker in partition.replicas if broker in image.brokers)
+                    if kept == partition.replicas or (place in led and len({*kept, *brokers}) >= len(partition.replicas)):
+                        self.before[place] = partition.replicas
+                        self.put(place, kept)
 
     def put(self, place: Place, replicas: tuple[int, ...]) -> None:
         size = self.sizes.get(place, 0)
@@ -65,23 +75,36 @@ class _Plan:
         return found[:CANDIDATES_MAX]
 
 
-def plan_balance(image: MetadataImage, brokers: Collection[int], sizes: Mapping[Place, int]) -> list[PartitionMove]:
+def plan_balance(
+    image: MetadataImage, brokers: Collection[int], sizes: Mapping[Place, int], loads: Mapping[Place, int] = {}, led: Collection[Place] = ()
+) -> list[PartitionMove]:
     """Return the moves. `brokers`: those that may get replicas. `sizes`: bytes of each partition; a missing one counts as empty.
 
+    `loads`: bytes per second that are written to each. `led`: partitions with a leader; only they can replace replicas of removed brokers.
     Partitions that are being moved stay as they are.
     """
-    plan = _Plan(image, brokers, sizes)
+    plan = _Plan(image, brokers, sizes, led)
     if len(plan.brokers) < 2:
         return []
-    before = dict(plan.replicas)
+    before = plan.before
+    _replace_removed(plan)
     _spread_over_racks(plan)
     planned: dict[Place, tuple[int, ...]] = {}
     while planned != plan.replicas:  # exchanges may make a better distribution of numbers possible, if racks had prevented it
         planned = dict(plan.replicas)
         _even_out_numbers(plan)
         _even_out_sizes(plan)
+    _even_out_load(plan, loads)
     _even_out_leaders(plan)
+    _even_out_load_of_leaders(plan, loads)
     return [PartitionMove(*place, before[place], replicas) for place, replicas in plan.replicas.items() if replicas != before[place]]
+
+
+def _replace_removed(plan: _Plan) -> None:
+    for place, before in plan.before.items():
+        while len(plan.replicas[place]) < len(before):
+            _, emptiest = min((len(plan.held[broker]), broker) for broker in plan.brokers if broker not in plan.replicas[place])
+            plan.put(place, (*plan.replicas[place], emptiest))
 
 
 def _spread_over_racks(plan: _Plan) -> None:
@@ -204,6 +227,65 @@ def _even_out_leaders(plan: _Plan) -> None:
 
     while improve():
         pass
+
+
+def _uneven_pairs(plan: _Plan, load: Mapping[int, int]) -> Iterator[tuple[int, int]]:
+    """Pairs of a busier and a quieter broker, one of which is too far from the mean."""
+    mean = sum(load[broker] for broker in plan.brokers) / len(plan.brokers)
+    tolerated = max(LOAD_TOLERANCE * mean, LOAD_IGNORED)
+    return ((source, target) for source, target in _pairs(plan, load) if max(load[source] - mean, mean - load[target]) > tolerated)
+
+
+def _load_exchanges(there: list[Place], back: list[Place], loads: Mapping[Place, int], gap: int) -> Iterator[tuple[Place, Place]]:
+    """Pairs whose exchange makes `gap` clearly smaller, the best first."""
+    busy = sorted(there, key=lambda place: abs(loads.get(place, 0) - gap / 2))[:BUSY_CANDIDATES_MAX]
+    left = ((abs(gap - 2 * (loads.get(one, 0) - loads.get(other, 0))), one, other) for one in busy for other in back[:CANDIDATES_MAX])
+    return ((one, other) for _, one, other in sorted(found for found in left if found[0] < 0.98 * gap))
+
+
+def _even_out_load(plan: _Plan, loads: Mapping[Place, int]) -> None:
+    """Exchange busy replicas for quiet ones, if the sizes of both brokers stay within the tolerance or get no worse."""
+    mean = sum(plan.bytes[broker] for broker in plan.brokers) / len(plan.brokers)
+
+    def may_grow(broker: int, size: int) -> bool:
+        return abs(plan.bytes[broker] + size - mean) <= max(SIZE_TOLERANCE * mean, abs(plan.bytes[broker] - mean))
+
+    def improve() -> bool:
+        load = {broker: sum(loads.get(place, 0) for place in plan.held[broker]) for broker in plan.brokers}
+        for source, target in _uneven_pairs(plan, load):
+            for there, back in _load_exchanges(plan.movable(source, target), plan.movable(target, source), loads, load[source] - load[target]):
+                size = plan.sizes.get(there, 0) - plan.sizes.get(back, 0)
+                if may_grow(target, size) and may_grow(source, -size):
+                    plan.move(there, source, target)
+                    plan.move(back, target, source)
+                    return True
+        return False
+
+    for _ in range(LOAD_STEPS_MAX):
+        if not improve():
+            return
+
+
+def _even_out_load_of_leaders(plan: _Plan, loads: Mapping[Place, int]) -> None:
+    """Two brokers exchange the leadership of a busy partition for that of a quiet one."""
+
+    def shared(leader: int, follower: int) -> list[Place]:
+        return [place for place, replicas in plan.replicas.items() if replicas[0] == leader and follower in replicas]
+
+    def improve() -> bool:
+        load: Counter[int] = Counter()
+        for place, replicas in plan.replicas.items():
+            load[replicas[0]] += loads.get(place, 0)
+        for source, target in _uneven_pairs(plan, load):
+            if found := next(_load_exchanges(shared(source, target), shared(target, source), loads, load[source] - load[target]), None):
+                for place, leader in zip(found, (target, source), strict=True):
+                    plan.replicas[place] = (leader, *(other for other in plan.replicas[place] if other != leader))
+                return True
+        return False
+
+    for _ in range(LOAD_STEPS_MAX):
+        if not improve():
+            return
 
 
 def moves_away(image: MetadataImage, node: int) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.base import NodeBase
 from broker.node.disk_watch import DiskWatch
@@ -53,7 +54,7 @@ class Health:
         self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush)
         self._log = ProblemLog(base.node_id)
-        self._cached: tuple[object, int, list[Problem]] = (None, -1, [])  # see `_partition_problems`
+        self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self.replacement: Replacement | None = None  # while the node serves
         self.neighbours = Neighbours(base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report)
 
@@ -200,12 +201,12 @@ class Health:
         return found + self._partition_problems() + self._lagging() + self._reported()
 
     def _partition_problems(self) -> list[Problem]:
-        """Computed again only when an assignment, a leader or an isr has changed."""
+        """Computed again only when a broker, an assignment, a leader or an isr has changed."""
         image, leaders = self._base.image(), self._base.leaders
-        topics, version, found = self._cached
-        if topics is not image.topics or version != leaders.version:
+        seen, version, found = self._cached
+        if seen.topics is not image.topics or seen.brokers is not image.brokers or version != leaders.version:
             found = partition_problems(image, leaders)
-            self._cached = (image.topics, leaders.version, found)
+            self._cached = (image, leaders.version, found)
         return found
 
     def _lagging(self) -> list[Problem]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from statistics import median_low
 from typing import Any
 
 import msgspec
@@ -24,12 +25,14 @@ from broker.node.health import Health
 from broker.node.local_tasks import TaskState
 from broker.node.problems import named, nodes_text
 from broker.node.refused import Refused
+from broker.replicas.loads import Loads
 from raft.core.replica_id import NO_NODE
 from wal.entry import META_GROUP
 
 Json = Mapping[str, Any]
 
 METHOD_SIZES = "node.sizes"
+METHOD_LOADS = "node.loads"
 METHOD_CANCEL = "node.cancel"
 CALL_TIMEOUT_MS = 3_000
 CHANGE_TIMEOUT_MS = 30_000
@@ -61,6 +64,7 @@ class Movement:
     def __init__(self, base: NodeBase, health: Health) -> None:
         self._base = base
         self._health = health
+        self.loads = Loads({})  # replaced when the node serves
 
     def serve(self) -> None:
         """Serve requests of other nodes."""
@@ -68,10 +72,14 @@ class Movement:
         async def sizes(_sender: int, _payload: bytes) -> bytes:
             return msgspec.msgpack.encode(self._own_sizes())
 
+        async def loads(_sender: int, _payload: bytes) -> bytes:
+            return msgspec.msgpack.encode(self.loads.rates(self._base.clock.now_ms()))
+
         async def cancel(_sender: int, id_: bytes) -> bytes:
             return msgspec.msgpack.encode(await self._health.local_tasks.cancel(id_.decode()))
 
         self._base.links.serve(METHOD_SIZES, sizes)
+        self._base.links.serve(METHOD_LOADS, loads)
         self._base.links.serve(METHOD_CANCEL, cancel)
 
     # -- plans ------------------------------------------------------------------------------------------------------
@@ -80,25 +88,39 @@ class Movement:
         return {bytes(group): log.size_bytes for group, log in self._base.store.groups.items() if group != META_GROUP}
 
     async def _sizes(self) -> dict[Place, int]:
-        """Size of each partition, from all nodes that respond."""
-        found: dict[bytes, int] = self._own_sizes()
+        return {place: max(sizes) for place, sizes in (await self._of_replicas(METHOD_SIZES, self._own_sizes())).items()}
+
+    async def _loads(self) -> dict[Place, int]:
+        """The median, because one replica may lag or catch up."""
+        own = self.loads.rates(self._base.clock.now_ms())
+        return {place: median_low(rates) for place, rates in (await self._of_replicas(METHOD_LOADS, own)).items()}
+
+    async def _of_replicas(self, method: str, own: dict[bytes, int]) -> dict[Place, list[int]]:
+        """A figure of each replica, from all nodes that respond."""
+        answers = [own]
         for node in self._health.alive() - {self._base.node_id}:
             try:
-                answer = await self._base.links.call(node, METHOD_SIZES, b"", CALL_TIMEOUT_MS)
-                reported = msgspec.msgpack.decode(answer, type=dict[bytes, int])
+                answers.append(msgspec.msgpack.decode(await self._base.links.call(node, method, b"", CALL_TIMEOUT_MS), type=dict[bytes, int]))
             except (OSError, msgspec.MsgspecError):
-                continue  # the sizes of other replicas are as good
-            found.update({group: max(size, found.get(group, 0)) for group, size in reported.items()})
-        return {(group[:16], int.from_bytes(group[16:], "big")): size for group, size in found.items()}
+                continue  # those of other replicas are as good
+        found: dict[Place, list[int]] = {}
+        for answer in answers:
+            for group, figure in answer.items():
+                found.setdefault((group[:16], int.from_bytes(group[16:], "big")), []).append(figure)
+        return found
 
     async def _plan(self, image: MetadataImage, node: int | None) -> tuple[PartitionMove, ...]:
         """The moves that empty `node`, or those that balance the cluster."""
         alive = self._health.alive()
         if node is not None:
             return tuple(plan_without(image, node, alive))
-        sizes = await self._sizes()
+        sizes, loads = await self._sizes(), await self._loads()
+        leader_of = self._base.leaders.leader_of
+        led = {
+            (topic.topic_id, one.partition) for topic in image.topics.values() for one in topic.partitions if leader_of(one.group_id)[0] != NO_NODE
+        }
         # On a thread, because a plan for thousands of partitions takes a second.
-        return tuple(await asyncio.to_thread(plan_balance, image, alive & image.brokers.keys(), sizes))
+        return tuple(await asyncio.to_thread(plan_balance, image, alive & image.brokers.keys(), sizes, loads, led))
 
     async def _shown(self, image: MetadataImage, moves: Sequence[PartitionMove]) -> Json:
         sizes = await self._sizes()

@@ -35,9 +35,11 @@ from broker.node.progress import Progress
 from broker.node.quorum import Quorum
 from broker.node.refused import Refused
 from broker.node.replacement import Replacement
+from broker.node.spreading import Spreading
 from broker.node.status import NodeView
 from broker.node.task_runner import TaskRunner
 from broker.replicas.housekeeping import Housekeeping
+from broker.replicas.loads import Loads
 from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS, without_effect
 from wal.store import WalStore
 
@@ -137,7 +139,9 @@ class Node:
         self._task_notes: dict[int, str] = {}
         self.health = Health(self.base, self.progress, self._task_notes)
         self.view = NodeView(self.base, self.progress, self.health)
-        watched = (self.health.run, self._watch_groups)
+        self._movement = Movement(self.base, self.health)
+        self._spreading: Spreading | None = None
+        watched = (self.health.run, self._watch_groups, self._spread)
         self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups)
         self.diagnostics = Diagnostics(self.base, self.progress, self.health.local_tasks)
         self._warnings = SettingWarnings()
@@ -162,6 +166,8 @@ class Node:
         runner = TaskRunner(base, progress, member, self._task_notes, self.restart.set)
         replacement = Replacement(base, member.driver, self.health.disk)
         self.health.replacement = replacement
+        self._movement.loads = Loads(member.replicas.by_id)
+        self._spreading = Spreading(base, self.health, self._movement)
         self._tasks = Housekeeping(base.clock, (runner.run, replacement.run, DeletedTopics(base, self.health).run), base.failure.fail)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member))
@@ -179,6 +185,11 @@ class Node:
     def _watch_groups(self, now_ms: int) -> None:
         if self.progress.stage == "ready" and self.progress.member is not None:
             self.progress.member.consumer_lag.run(now_ms, self.base.tasks)
+
+    def _spread(self, now_ms: int) -> None:
+        if self._spreading is not None:
+            self._movement.loads.run(now_ms)
+            self._spreading.run(now_ms)
 
     def _take_part(self, joining: Joining, member: Member) -> None:
         """Start voting and replicating, and follow the metadata."""
@@ -206,10 +217,9 @@ class Node:
         """Start the admin interface, and watch the other nodes for it."""
         self.health.neighbours.serve()
         self._watch.start()
-        movement = Movement(self.base, self.health)
-        movement.serve()
+        self._movement.serve()
         operations = Operations(self.base, self.progress, self.health)
-        self._admin = await serve(self.view, operations, movement, self.diagnostics, self.base.config.admin)
+        self._admin = await serve(self.view, operations, self._movement, self.diagnostics, self.base.config.admin)
         if self.base.config.cpu_profile:
             await self._profile()
 

@@ -122,7 +122,10 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
     if missing:
         where = ", ".join(f"{amount} on node {node}" for node, amount in sorted(missing.items()))
         text = f"{affected} of {count} partitions are under-replicated; replicas that are missing or behind: {where}"
-        found.append(Problem("under_replicated_partitions", DEGRADED, text, "start these nodes, or wait until they have caught up"))
+        action = "start these nodes, or wait until they have caught up"
+        if removed := missing.keys() - image.brokers.keys():
+            action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: kraft-ctl rebalance"
+        found.append(Problem("under_replicated_partitions", DEGRADED, text, action))
     return found
 
 

@@ -296,6 +296,7 @@ _SECURITY = (
 )
 
 REPLACE_AFTER = "chronik.replace.node.after.ms"
+REBALANCE_AFTER = "chronik.rebalance.after.ms"
 KEEP_DELETED = "chronik.topic.undelete.ms"
 MOVE_RATE = "chronik.move.bytes.per.second"
 
@@ -306,6 +307,14 @@ _OWN = (
         "-1",
         "Not in Kafka: rebuild the replicas of a node on others when it has been away for this time; -1 = never (docs/membership.md).",
         Range(60_000, off=-1),
+        acts=True,
+    ),
+    _dynamic(
+        REBALANCE_AFTER,
+        _T.LONG,
+        "300000",
+        "Not in Kafka: spread replicas and leaders this long after nodes have joined or were removed; -1 = never (docs/membership.md).",
+        Range(5_000, off=-1),
         acts=True,
     ),
     _dynamic(

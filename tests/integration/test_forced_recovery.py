@@ -64,7 +64,9 @@ def test_a_cluster_continues_with_one_of_three_nodes(tmp_path: Path) -> None:
         fourth.start()
         cluster.wait_ready()
         wait_until("node 2 to have a replica again", lambda: partition(survivor, "kept")["isr"] == [1, 2])
-        assert survivor.post("/admin/cluster/reassign", partitions=[{"topic": "kept", "partition": 0, "replicas": [1, 2, 4]}])[0] == 202
+        wait_until("the advice", lambda: "start the removed node 3 with an empty" in survivor.get("/health")[1])
+        wait_until("a plan", lambda: survivor.post("/admin/cluster/rebalance", dry_run=True)[1]["moves"])
+        assert survivor.post("/admin/cluster/rebalance")[0] == 202
         wait_until("three replicas", lambda: partition(survivor, "kept")["isr"] == [1, 2, 4])
         survivor.kill()
         cluster.wait_leader("kept")

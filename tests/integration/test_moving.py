@@ -22,7 +22,8 @@ FEW_COORDINATORS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3", "CHRONIK
 def ctl(cluster: ProcessCluster, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run kraft-ctl with the addresses of all nodes."""
     addresses = ",".join(f"127.0.0.1:{node.admin}" for node in cluster.nodes.values())
-    command = [sys.executable, "-P", str(ROOT / "chronik" / "ctl.py"), *arguments, "--admin", addresses, "--timeout", "120"]
+    where = ("--bootstrap-server", cluster.bootstrap) if arguments[0] == "config" else ("--admin", addresses)
+    command = [sys.executable, "-P", str(ROOT / "chronik" / "ctl.py"), *arguments, *where, "--timeout", "120"]
     return subprocess.run(command, capture_output=True, text=True, timeout=280, check=False, stdin=subprocess.DEVNULL)
 
 
@@ -92,7 +93,9 @@ def test_a_node_leaves_and_another_one_gets_its_share_under_load(tmp_path: Path)
             assert planned == {place: now[place] for place in planned} and not any(2 in nodes for nodes in now.values())
 
             join(cluster, 5)
-            done = ctl(cluster, "rebalance")
+            assert ctl(cluster, "config", "set", "broker", "all", "chronik.rebalance.after.ms=5000").returncode == 0
+            wait_until("the cluster to rebalance by itself", lambda: get(one, "/admin/tasks/2")["what"] == "rebalance", 120)
+            done = ctl(cluster, "task", "wait", "2")
             assert done.returncode == 0, done.stderr + done.stdout + cluster.log_tails()
         assert load.problems() == [] and cluster.surprises() == []
         now = replicas(one)

@@ -89,3 +89,29 @@ def test_a_plan_for_thousands_of_partitions_is_bounded() -> None:
     placed = [tuple(random.sample(range(9), 3)) for _ in range(3_000)]
     found = after(cluster({"a": placed}, dict.fromkeys(range(10))))
     assert spread([sum(node in replicas for replicas in found.values()) for node in range(10)]) <= 1
+
+
+@pytest.mark.parametrize(("placed", "nodes"), [([(1,), (2,)], 2), ([(1, 2, 3), (2, 3, 1), (3, 1, 2)], 3), ([(1, 2), (2, 1), (3, 4), (4, 3)], 4)])
+def test_busy_partitions_are_spread_although_numbers_and_sizes_are_even(placed: list[tuple[int, ...]], nodes: int) -> None:
+    image = cluster({"a": placed * 12}, dict.fromkeys(range(1, nodes + 1)))
+    found = after(image)
+    sizes, busy = dict.fromkeys(found, 1_000), [place for place, replicas in found.items() if replicas[0] == 1]
+    assert plan_balance(image, image.brokers, sizes, dict.fromkeys(busy, 1_000)) == [], "a small load moves nothing"
+    found |= {(move.topic_id, move.partition): move.replicas for move in plan_balance(image, image.brokers, sizes, dict.fromkeys(busy, 1 << 20))}
+    for places in (busy, list(found)):
+        assert spread([sum(node in found[place] for place in places) for node in image.brokers]) == 0
+        assert spread([sum(node == found[place][0] for place in places) for node in image.brokers]) == 0
+
+
+def test_load_is_not_spread_at_the_cost_of_sizes() -> None:
+    image = cluster({"a": [(1,), (1,), (2,), (2,)]}, {1: None, 2: None})
+    places = list(after(image))
+    assert plan_balance(image, (1, 2), dict(zip(places, (500, 500, 990, 10), strict=True)), dict.fromkeys(places[:2], 1 << 20)) == []
+
+
+def test_replicas_of_removed_brokers_go_to_new_ones_if_the_partition_has_a_leader() -> None:
+    image = cluster({"a": [(2, 3, 1), (1, 2, 3)]}, dict.fromkeys((1, 6, 7)))
+    led = [(image.topics["a"].topic_id, 0)]
+    (move,) = plan_balance(image, (1, 6, 7), {}, {}, led)
+    assert (move.partition, move.current, sorted(move.replicas)) == (0, (2, 3, 1), [1, 6, 7])
+    assert plan_balance(image, (1, 6), {}, {}, led) == [], "the number of replicas never falls"
