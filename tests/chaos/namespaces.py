@@ -1,4 +1,4 @@
-"""A small real network for tests, whose connections can be cut in each direction. Needs root and network namespaces of Linux.
+"""A small real network for tests, whose connections can be cut or slowed down in each direction. Needs root and network namespaces of Linux.
 
 Each member has an address in a namespace of its own. A router connects them, and silently drops what `cut` names, as a broken switch does. This
 process is member 0: call `enter` first. All namespaces vanish with the processes in them.
@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 
 CLIENT = 0
 """Member 0: the program itself, with its clients."""
+DELAY_MS = 150
 _ENTERED = "CHRONIK_TEST_NAMESPACE"
 _ROUTER = "router"
 _NAMES = "/run/netns"
@@ -27,6 +28,8 @@ def why_unusable() -> str:
     missing = [program for program in ("ip", "unshare", "mount") if shutil.which(program) is None]
     if missing:
         return f"needs {', '.join(missing)}"
+    if not os.path.exists("/dev/net/tun"):
+        return "needs /dev/net/tun"
     tried = subprocess.run(("unshare", "--net", "--mount", "ip", "link", "add", "type", "veth"), capture_output=True, text=True, check=False)
     return f"cannot create network namespaces: {tried.stderr.strip()}" if tried.returncode else ""
 
@@ -51,11 +54,11 @@ def prefix(member: int) -> tuple[str, ...]:
 
 
 class Cuts:
-    """The network. Invariant: the router drops packets from a to b if (a, b) is in `_cut`."""
+    """The network. Invariant: `_rules` are the rules that the router has got."""
 
     def __init__(self, members: int) -> None:
         """Members 1 to `members`, and the client."""
-        self._cut: set[tuple[int, int]] = set()
+        self._rules: set[str] = set()
         _ip(f"netns add {_ROUTER}", "link set lo up")
         for member in range(members + 1):
             inside = f"-n member-{member} " if member else ""
@@ -71,19 +74,35 @@ class Cuts:
                 f"{inside}route add default via {gateway}",
             )
         _ip(f"netns exec {_ROUTER} sysctl -q -w net.ipv4.ip_forward=1")
+        _ip(
+            f"-n {_ROUTER} tuntap add slow mode tun",
+            f"-n {_ROUTER} link set slow up",
+            f"netns exec {_ROUTER} sysctl -q -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.slow.rp_filter=0",
+            f"-n {_ROUTER} route add default dev slow table 1",
+        )
+        command = ("ip", "netns", "exec", _ROUTER, sys.executable, "-m", "tests.chaos.delay", "slow", str(DELAY_MS))
+        self._delay = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self._delay.stdout is not None and self._delay.stdout.readline(), "the process that delays packets has ended"
 
     def cut(self, *directions: tuple[int, int]) -> None:
         """Drop packets from a to b, for each (a, b)."""
-        self._change("add", set(directions) - self._cut)
-        self._cut |= set(directions)
+        self._add({f"from {address(sender)} to {address(receiver)} blackhole" for sender, receiver in directions})
+
+    def slow_down(self, *directions: tuple[int, int]) -> None:
+        """Delay packets from a to b by DELAY_MS, for each (a, b)."""
+        self._add({f"iif member-{sender} to {address(receiver)} table 1" for sender, receiver in directions})
 
     def heal(self) -> None:
-        self._change("del", self._cut)
-        self._cut = set()
+        self._change("del", self._rules)
+        self._rules = set()
 
-    def _change(self, action: str, directions: Iterable[tuple[int, int]]) -> None:
+    def _add(self, rules: set[str]) -> None:
+        self._change("add", rules - self._rules)
+        self._rules |= rules
+
+    def _change(self, action: str, rules: Iterable[str]) -> None:
         """Change all directions at the same time, as far as one process can."""
-        lines = [f"rule {action} from {address(sender)} to {address(receiver)} blackhole" for sender, receiver in directions]
+        lines = [f"rule {action} {rule}" for rule in rules]
         subprocess.run(("ip", "-n", _ROUTER, "-batch", "-"), input="\n".join(lines), text=True, check=True)
 
 

@@ -1,4 +1,4 @@
-"""`python -m tests.chaos.networks --rounds 32`: the network of three real nodes is cut under load, in every way that `directions` knows.
+"""`python -m tests.chaos.networks --rounds 32`: the network of three real nodes is cut or slowed down under load, in every way of `directions`.
 
 Each round cuts off the leader of a partition, heals the network, and waits until the cluster is healthy by itself. Reports how long a leader without
 a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked. Needs root.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import json
 import re
 import signal
 import sys
@@ -34,7 +35,7 @@ from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 NODES = 3
 PARTITIONS = 3
-KINDS = ("alone", "link", "deaf", "mute", "half link", "flapping", "flapping link", "gone")
+KINDS = ("alone", "link", "deaf", "mute", "half link", "flapping", "flapping link", "gone", "slow", "slow link")
 WITHOUT_MAJORITY = ("alone", "deaf", "mute")
 """Kinds after which the leader has no majority, but can be asked."""
 CUT_SECONDS = 6.0
@@ -49,7 +50,7 @@ def directions(kind: str, victim: int, other: int) -> list[tuple[int, int]]:
     others = [node for node in range(1, NODES + 1) if node != victim]
     sent, received = [(victim, node) for node in others], [(node, victim) for node in others]
     match kind:
-        case "alone" | "flapping":
+        case "alone" | "flapping" | "slow":
             return sent + received
         case "gone":
             return [*sent, *received, (victim, CLIENT), (CLIENT, victim)]
@@ -59,7 +60,7 @@ def directions(kind: str, victim: int, other: int) -> list[tuple[int, int]]:
             return sent
         case "half link":
             return [(victim, other)]
-    return [(victim, other), (other, victim)]  # "link" and "flapping link"
+    return [(victim, other), (other, victim)]  # "link", "flapping link" and "slow link"
 
 
 class Group:
@@ -107,6 +108,11 @@ def seconds_served(node: NodeProcess, partition: int, cuts: Cuts, cut: list[tupl
     return served
 
 
+def round_trip_ms(node: NodeProcess, other: int) -> int:
+    """As the node has measured it; 0 if it gets no answers."""
+    return next(int(one.get("round_trip_ms", 0)) for one in json.loads(node.get("/admin/cluster/members")[1]) if one["node_id"] == other)
+
+
 def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) -> tuple[str, float]:
     """Cut and heal the network. Returns what happened, and the time until the leader refused requests; 0 if it had a majority."""
     partition = random.randrange(PARTITIONS)
@@ -115,6 +121,10 @@ def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) ->
     cut, served = directions(kind, victim, other), 0.0
     if kind in WITHOUT_MAJORITY:
         served = seconds_served(cluster.nodes[victim], partition, cuts, cut)
+    elif kind.startswith("slow"):
+        cuts.slow_down(*cut)
+        time.sleep(CUT_SECONDS)
+        wait_until("slow answers", lambda: round_trip_ms(cluster.nodes[victim], other) >= 2 * namespaces.DELAY_MS)
     elif kind.startswith("flapping"):
         end = time.monotonic() + 2 * CUT_SECONDS
         while time.monotonic() < end:

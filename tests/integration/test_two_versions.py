@@ -1,9 +1,10 @@
-"""An upgrade without stopping: nodes of an older version, built from git, and of this one work side by side."""
+"""An upgrade without stopping: nodes of an older version, whose wheel is built from git, and of this one work side by side."""
 
 from __future__ import annotations
 
 import io
 import json
+import os
 import subprocess
 import sys
 import tarfile
@@ -22,14 +23,18 @@ OLDER = "c5fb51d"
 
 
 def older_version(folder: Path) -> list[str]:
-    """Extract the older version, and return the command line of its `chronik-server`."""
+    """Build and install the wheel of the older version, and return the command line of its `chronik-server`."""
     archive = subprocess.run(["git", "archive", OLDER], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"commit {OLDER} is not available: {archive.stderr.decode()[:200]}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+        files.extractall(folder / "sources", filter="data")
+    pip, site = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"), folder / "site"
+    build = ("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", str(folder), str(folder / "sources"))
+    subprocess.run([*pip, *build], env={**os.environ, "CHRONIK_COMPILED": "0"}, check=True)
+    subprocess.run([*pip, "install", "--no-deps", "--no-index", "--target", str(site), *map(str, folder.glob("*.whl"))], check=True)
     # Before the editable installation of this version.
-    return ["env", f"PYTHONPATH={folder}", sys.executable, "-P", str(folder / "chronik" / "__main__.py")]
+    return ["env", f"PYTHONPATH={site}", sys.executable, "-P", str(site / "chronik" / "__main__.py")]
 
 
 @pytest.mark.long
