@@ -87,7 +87,7 @@ class StorageConfig:
     scrub_interval_s: int = 86_400
     snapshots_kept: int = 2
     commit_batch_entries: int = 0  # 0: as the profile says
-    log_cache_bytes: int | None = None  # None: the default of the log
+    log_cache_bytes: int = 32 * MIB
 
 
 @dataclass(frozen=True, slots=True)

@@ -363,7 +363,7 @@ def node_config(settings: Settings) -> NodeConfig:
             scrub_interval_s=settings.number("cluster.storage.scrub_interval_secs"),
             snapshots_kept=settings.number("cluster.storage.snapshot_retention"),
             commit_batch_entries=settings.number("cluster.raft.commit_batch_size"),
-            log_cache_bytes=settings.number("cluster.storage.log_cache_size") if settings.given("cluster.storage.log_cache_size") else None,
+            log_cache_bytes=settings.number("cluster.storage.log_cache_size"),
         ),
         kafka_host=settings.text("kafka_host"),
         kafka_port=settings.number("kafka_port"),

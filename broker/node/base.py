@@ -55,8 +55,7 @@ class NodeBase:
         entries, size = profile_limits(config.storage.profile)
         entries = config.storage.commit_batch_entries or entries
         settings = replace(environment.wal, segment_bytes=config.storage.segment_size_bytes, flush_entries_max=entries, flush_bytes_max=size)
-        if config.storage.log_cache_bytes is not None:
-            settings = replace(settings, cache_bytes=config.storage.log_cache_bytes)
+        settings = replace(settings, cache_bytes=config.storage.log_cache_bytes)
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
         self.incarnation = self._next_incarnation()

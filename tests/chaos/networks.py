@@ -17,6 +17,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
@@ -40,6 +41,7 @@ WITHOUT_MAJORITY = ("alone", "deaf", "mute")
 """Kinds after which the leader has no majority, but can be asked."""
 CUT_SECONDS = 6.0
 SERVED_SECONDS_MAX = 1.3
+REPLACED_SECONDS_MAX = 2.0
 WAIT_SECONDS_MAX = 3.0
 ENVIRONMENT = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1"}
 _LEADER = re.compile(r"(\S+): Became leader for term (\d+)")
@@ -93,19 +95,26 @@ def is_served(connection: Connection, partition: int) -> bool:
     return not connection.send(request, list_offsets.ListOffsetsResponse, 5).topics[0].partitions[0].error_code
 
 
-def seconds_served(node: NodeProcess, partition: int, cuts: Cuts, cut: list[tuple[int, int]]) -> float:
-    """Cut the network, and ask the leader until it refuses. It must not serve again before the network is healed."""
-    with Connection(node.host, node.kafka) as connection:
-        wait_until(f"node {node.node} to serve", lambda: is_served(connection, partition), 10)
+def seconds_served(cluster: ProcessCluster, victim: int, partition: int, cuts: Cuts, cut: list[tuple[int, int]]) -> tuple[float, float]:
+    """Cut the network. Returns the seconds until the leader refuses, and until another node has committed an entry and serves.
+
+    The old leader must not serve again before the network is healed.
+    """
+    with ExitStack() as stack:
+        others = {number: stack.enter_context(Connection(node.host, node.kafka)) for number, node in cluster.nodes.items()}
+        connection = others.pop(victim)
+        wait_until(f"node {victim} to serve", lambda: is_served(connection, partition), 10)
         cuts.cut(*cut)
         start = time.monotonic()
         while is_served(connection, partition):
             time.sleep(0.01)
-        served = time.monotonic() - start
+        served, replaced = time.monotonic() - start, CUT_SECONDS
         while time.monotonic() < start + CUT_SECONDS:
-            assert not is_served(connection, partition), f"node {node.node} serves without a majority"
+            assert not is_served(connection, partition), f"node {victim} serves without a majority"
+            if replaced == CUT_SECONDS and any(is_served(other, partition) for other in others.values()):
+                replaced = time.monotonic() - start
             time.sleep(0.05)
-    return served
+    return served, replaced
 
 
 def round_trip_ms(node: NodeProcess, other: int) -> int:
@@ -113,14 +122,14 @@ def round_trip_ms(node: NodeProcess, other: int) -> int:
     return next(int(one.get("round_trip_ms", 0)) for one in json.loads(node.get("/admin/cluster/members")[1]) if one["node_id"] == other)
 
 
-def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) -> tuple[str, float]:
-    """Cut and heal the network. Returns what happened, and the time until the leader refused requests; 0 if it had a majority."""
+def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) -> tuple[str, float, float]:
+    """Cut and heal the network. Returns what happened, and the times of `seconds_served`; 0 if the leader had a majority."""
     partition = random.randrange(PARTITIONS)
     victim = cluster.wait_leader(TOPIC, partition)
     other = random.choice([node for node in cluster.nodes if node != victim])
-    cut, served = directions(kind, victim, other), 0.0
+    cut, served, replaced = directions(kind, victim, other), 0.0, 0.0
     if kind in WITHOUT_MAJORITY:
-        served = seconds_served(cluster.nodes[victim], partition, cuts, cut)
+        served, replaced = seconds_served(cluster, victim, partition, cuts, cut)
     elif kind.startswith("slow"):
         cuts.slow_down(*cut)
         time.sleep(CUT_SECONDS)
@@ -136,7 +145,7 @@ def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) ->
         cuts.cut(*cut)
         time.sleep(CUT_SECONDS)
     cuts.heal()
-    return f"{kind}: node {victim}" + (f" and node {other}" if "link" in kind else ""), served
+    return f"{kind}: node {victim}" + (f" and node {other}" if "link" in kind else ""), served, replaced
 
 
 def two_leaders(cluster: ProcessCluster) -> Iterator[str]:
@@ -166,15 +175,16 @@ def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...] = KINDS,
         wait_until("the first records", lambda: all(group.arrived_at.values()))
         for number in range(rounds):
             start = time.monotonic()
-            summary, served = one_round(cluster, cuts, kinds[number % len(kinds)], random)
+            summary, served, replaced = one_round(cluster, cuts, kinds[number % len(kinds)], random)
             healed = time.monotonic()
             wait_healthy(cluster)
             healthy = time.monotonic()
             wait_until("records after the cut", lambda healthy=healthy: min(map(max, group.arrived_at.values())) > healthy)  # type: ignore[misc]
             waits = [longest_wait(times, start, time.monotonic()) for times in (load.acknowledged_at, group.arrived_at)]
-            summary += f"; served {served:.2f} s, producer waited {waits[0]:.2f} s, consumer {waits[1]:.2f} s, healthy after {healthy - healed:.1f} s"
+            summary += f"; served {served:.2f} s, new leader after {replaced:.2f} s, "
+            summary += f"producer waited {waits[0]:.2f} s, consumer {waits[1]:.2f} s, healthy after {healthy - healed:.1f} s"
             print(f"round {number + 1}/{rounds}, {summary}", flush=True)
-            if timed and (served > SERVED_SECONDS_MAX or max(waits) > WAIT_SECONDS_MAX):
+            if timed and (served > SERVED_SECONDS_MAX or replaced > REPLACED_SECONDS_MAX or max(waits) > WAIT_SECONDS_MAX):
                 found.append(f"too long: {summary}")
             if load.fatal:
                 found.append(f"the producer gave up: {load.fatal}")

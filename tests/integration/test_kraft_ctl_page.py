@@ -3,20 +3,45 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 from threading import Event, Thread
 
 import pytest
 
-from tests.integration.pages import Runner
+from tests.integration.pages import CHANGES, Runner
 from tests.integration.support import producer_of
 from tests.processes import ROOT, ProcessCluster, wait_until
 
 ENVIRONMENT = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3"}
 
 
+class JsonRunner(Runner):
+    """Runs the commands with the format json. Each must end with exit code 0, and print JSON and nothing else."""
+
+    def _step(self, step: str) -> str:
+        line = step.partition("\n")[0]
+        if "kraft-ctl" not in line:
+            return super()._step(step)
+        command = ["bash", "-c", self._as_run(line[2:]).removesuffix("> /dev/null")]
+        environment = {**self._environment(), "CHRONIKCTL_FORMAT": "json"}
+
+        def check() -> bool:
+            done = subprocess.run(command, cwd=self._folder, env=environment, capture_output=True, text=True, check=False)
+            assert done.returncode == 0 and done.stdout, f"{line}\n{done.stdout}{done.stderr}"
+            documents = done.stdout.splitlines() if "consume" in line and "produce" not in line else [done.stdout]
+            return all(isinstance(json.loads(document), dict | list) for document in documents)
+
+        if CHANGES.search(line):
+            assert check(), line
+        else:
+            wait_until(line, check)
+        return step
+
+
 @pytest.mark.timeout(300)
-def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize("runner", [Runner, pytest.param(JsonRunner, marks=pytest.mark.long)])
+def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, request: pytest.FixtureRequest, runner: type[Runner]) -> None:
     with ProcessCluster(tmp_path / "chronik-dev", 4, ENVIRONMENT) as cluster:
 
         def stop(node: int) -> None:
@@ -46,5 +71,5 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
 
         scenes = {"stop": stop, "produce ada": produce, "produce nothing": lambda _: producing.clear()}
         rewrite = request.config.getoption("--rewrite-golden", default=False)
-        Runner(cluster, tmp_path, scenes, rewrite, installed=False).run(ROOT / "docs" / "kraft-ctl.md")
+        runner(cluster, tmp_path, scenes, rewrite, installed=False).run(ROOT / "docs" / "kraft-ctl.md")
         assert cluster.surprises() == []

@@ -69,7 +69,14 @@ def config_of(node: int, seeds: tuple[int, ...], compacted: bool) -> NodeConfig:
     return NodeConfig(
         node,
         directory,
-        StorageConfig(directory / "wal", directory / "snapshots", segment_size_bytes=64 << 10, snapshot_compression="none", scrub_interval_s=5),
+        StorageConfig(
+            directory / "wal",
+            directory / "snapshots",
+            segment_size_bytes=64 << 10,
+            snapshot_compression="none",
+            scrub_interval_s=5,
+            log_cache_bytes=TINY.cache_bytes,
+        ),
         advertised_host=f"node{node}",
         advertised_raft_address=address_of(node),
         cluster_enabled=True,
