@@ -18,6 +18,8 @@ from tests.unit.test_deploy import named_metrics
 FOLDER = ROOT / "docs" / "operations"
 PAGES = (
     "README",
+    "tuning",
+    "damaged-or-stuck",
     "no-leader",
     "replication-lag",
     "snapshot-transfer",
