@@ -16,6 +16,7 @@ KINDS = {
     "index": r"/wal/.*\.idx$",
     "segment of __meta": r"/wal/__meta/.*\.log$",
     "checkpoint": r"/checkpoint_\d+$",
+    "catalog": r"/catalog_\d+(\.copy)?$",
     "snapshot": r"\.snap$",
     "format": r"/format(\.copy)?$",
     "node.json": r"/node\.json(\.copy)?$",

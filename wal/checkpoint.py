@@ -8,18 +8,24 @@ from __future__ import annotations
 
 import json
 import struct
+from itertools import starmap
 from typing import Any
 
 import msgspec
 from crc32c import crc32c
 
 from wal.api import StartState
+from wal.catalog import CatalogId, Span, read_catalog
+from wal.entry import group_id
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, parent, read_file, write_durably
+from wal.segment_list import ROW
 
 CHECKPOINT_MAGIC = b"CHRNCKPT"
-CHECKPOINT_VERSION = 3
+CHECKPOINT_VERSION = 4
 """To change the format follow the numbered guide in docs/formats/README.md."""
+VERSION_WITHOUT_CATALOG = 3
+"""In the header of a checkpoint that needs no catalog, so that the previous release can read it."""
 
 _HEAD = struct.Struct("<8sHHIQ")
 _CRC = struct.Struct("<I")
@@ -49,6 +55,7 @@ class GroupRecord(msgspec.Struct, array_like=True, frozen=True):
     last_index; index and term identify an entry, so recovery can select the journal's entries that belong to the log. In format version 1 the runs
     end at written_index. `configurations`: the initial one, and those up to written_index. `applied`: (index, data) or None.
     `begin`: installed state (index, term, next offset, configuration, data) that is in no segment yet, or None; missing in versions 1 and 2.
+    `in_catalog`: further segments; `read_checkpoint` adds them to `segments`.
     """
 
     topic: str
@@ -71,6 +78,7 @@ class GroupRecord(msgspec.Struct, array_like=True, frozen=True):
     quarantined: str
     applied: tuple[int, bytes] | None
     begin: StartState | None = None
+    in_catalog: Span | None = None
 
 
 class Removal(msgspec.Struct, array_like=True, frozen=True):
@@ -99,11 +107,17 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
     removals: list[Removal]
     version: int = 1
     lost: str = ""
+    catalog: CatalogId | None = None
+
+
+def segment_records(rows: bytes) -> list[SegmentRecord]:
+    return list(starmap(SegmentRecord, ROW.iter_unpack(rows)))
 
 
 def pack_checkpoint(checkpoint: Checkpoint) -> bytes:
     body = msgspec.msgpack.encode(checkpoint)
-    head = _HEAD.pack(CHECKPOINT_MAGIC, CHECKPOINT_VERSION, 0, crc32c(body), len(body))
+    version = VERSION_WITHOUT_CATALOG if checkpoint.catalog is None else CHECKPOINT_VERSION
+    head = _HEAD.pack(CHECKPOINT_MAGIC, version, 0, crc32c(body), len(body))
     return head + _CRC.pack(crc32c(head)) + body
 
 
@@ -152,6 +166,19 @@ def write_checkpoint(fs: FileSystem, directory: str, checkpoint: Checkpoint) -> 
             fs.remove(f"{directory}/{name}")
 
 
+def read_checkpoint(fs: FileSystem, directory: str, sequence: int) -> Checkpoint:
+    """A checkpoint whose groups list all of their segments, also those in the catalog. Raises what `unpack_checkpoint` does."""
+    path = f"{directory}/{checkpoint_name(sequence)}"
+    checkpoint = unpack_checkpoint(read_file(fs, path), path)
+    listed = {} if checkpoint.catalog is None else read_catalog(fs, directory, checkpoint.catalog)
+    for group in checkpoint.groups:
+        if group.in_catalog is not None:
+            at, first, length = group.in_catalog
+            rows = listed[group_id(group.topic_id, group.partition)]
+            group.segments[at:at] = segment_records(rows[first * ROW.size : (first + length) * ROW.size])
+    return checkpoint
+
+
 class LoadedCheckpoint(msgspec.Struct, frozen=True):
     """The newest readable checkpoint and the highest sequence on disk. `problem`: why a newer one is unreadable, "" when there is none."""
 
@@ -164,10 +191,8 @@ def load_checkpoint(fs: FileSystem, directory: str) -> LoadedCheckpoint:
     sequences = sorted((found for name in fs.list(directory) if (found := checkpoint_sequence(name)) is not None), reverse=True)
     problem = ""
     for sequence in sequences:
-        path = f"{directory}/{checkpoint_name(sequence)}"
-        data = read_file(fs, path)
         try:
-            return LoadedCheckpoint(unpack_checkpoint(data, path), sequences[0], problem)
+            return LoadedCheckpoint(read_checkpoint(fs, directory, sequence), sequences[0], problem)
         except DamageError as error:
             problem = problem or str(error)
     return LoadedCheckpoint(None, sequences[0] if sequences else 0, problem)

@@ -1,8 +1,8 @@
 """Opens a data directory: takes its lock, checks its format file and recovers its logs.
 
-Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `journal/journal_<n>`, `wal/<topic>/wal_<partition>_<segment>.log`, `.idx`,
-`raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied here). A new directory gets its format file last: if the
-file exists, the directory is complete.
+Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`,
+`wal/<topic>/wal_<partition>_<segment>.log`, `.idx`, `raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied
+here). A new directory gets its format file last: if the file exists, the directory is complete.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from operator import itemgetter
 from wal.api import AppliedState, HardState, StartState
 from wal.entry import Buffer, Entry, EntryKind
 from wal.frame import HAS_STATE_FLAG, NEEDS_STATE_FLAG, Control, FrameKind, Header, Item, unpack_state
-from wal.segment import Segments
+from wal.segment_list import Segments
 
 Configurations = list[tuple[int, bytes]]
 _first_index_of = itemgetter(1)

@@ -311,7 +311,8 @@ class GroupLog:
         return self._summarize(self.durable.segments.all())
 
     def active_segment(self) -> SegmentSummary:
-        return self._summarize(self.durable.segments.all()[-1:])[-1]
+        active = self.durable.segments.active
+        return self._summarize([] if active is None else [active])[-1]
 
     def _summarize(self, infos: Sequence[SegmentInfo]) -> Sequence[SegmentSummary]:
         segments = self.durable.segments
@@ -399,7 +400,7 @@ class GroupLog:
         missing = self._owner.access.missing
         path = missing.pop(self.key, "") if missing else ""
         found = parse_segment_name(path.rpartition("/")[2])
-        return path if found is not None and any(info.number == found[1] for info in self.durable.segments.all()) else ""
+        return path if found is not None and any(info.number == found[1] for info in self.durable.segments) else ""
 
     def sealed_segments(self) -> Sequence[SegmentSummary]:
         return [] if self.reset_pending else self.segments()[: len(self.durable.segments.sealed)]
@@ -408,10 +409,11 @@ class GroupLog:
         return ScanJob(self._owner.segment_files(self), self._sealed(first_index, stop_index), visit)
 
     def check_job(self, index: int, active: bool = False) -> CheckJob | None:
-        infos, files, last = self._sealed(index, 1 << 63), self._owner.segment_files(self), self.durable.segments.active
-        if active and not infos and last is not None and last.first_index >= index and not self.reset_pending:
-            infos = [last]
-        return CheckJob(self._owner.access, files.path(infos[0]), self.key, infos[0]) if infos else None
+        segments = self.durable.segments
+        info = next(segments.sealed.between(index, 1 << 63), segments.active if active else None)
+        if info is None or info.first_index < index or self.reset_pending:
+            return None
+        return CheckJob(self._owner.access, self._owner.segment_files(self).path(info), self.key, info)
 
     def rewrite_job(self, first_index: int, stop_index: int, rewrite: Rewrite, whole: bool = True) -> RewriteJob | None:
         infos = self._sealed(first_index, stop_index)
@@ -423,9 +425,7 @@ class GroupLog:
         return plan_rewrite(self, owner.segment_files(self), infos, rewrite, owner.wall_ms if whole else None, finished) if infos else None
 
     def _sealed(self, first_index: int, stop_index: int) -> list[SegmentInfo]:
-        if self.reset_pending:
-            return []
-        return [info for info in self.durable.segments.sealed if first_index <= info.first_index and info.last_index < stop_index]
+        return [] if self.reset_pending else list(self.durable.segments.sealed.between(first_index, stop_index))
 
     def read_job(self, low: int, max_bytes: int) -> ReadJob:
         return plan_read(self, self._owner.access, low, max_bytes)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from wal.checkpoint import GroupRecord, Removal, SegmentRecord
 from wal.durable import trim_runs
 from wal.group_log import GroupLog
+from wal.segment_list import row_of
 
 
 def record_of(log: GroupLog, obsolete: list[Removal]) -> GroupRecord:
-    """Checkpoint record of `log`. Segments that are no longer needed are added to `obsolete`."""
+    """Checkpoint record of `log`, without its sealed segments. Those that are no longer needed are added to `obsolete`."""
     durable = log.durable
     segments = durable.segments
     applied = durable.applied
@@ -26,21 +27,7 @@ def record_of(log: GroupLog, obsolete: list[Removal]) -> GroupRecord:
         topic=log.topic,
         topic_id=log.key[0],
         partition=log.partition,
-        segments=[
-            SegmentRecord(
-                s.number,
-                s.first_index,
-                s.first_offset,
-                s.last_index,
-                s.end_position,
-                s.max_timestamp,
-                s.pieces,
-                s.created_ms,
-                s.state_bytes,
-                s.rewritten_ms,
-            )
-            for s in segments.all()
-        ],
+        segments=[] if segments.active is None else [SegmentRecord(*row_of(segments.active))],
         next_number=segments.numbers.next,
         written_index=written,
         written_term=segments.written_term,

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from os import PathLike, fspath
 from typing import NamedTuple
 
-from wal.checkpoint import Checkpoint, SegmentRecord, checkpoint_sequence, load_checkpoint, unpack_checkpoint
+from wal.catalog import catalog_sequence, unpack_catalog
+from wal.checkpoint import Checkpoint, SegmentRecord, checkpoint_sequence, load_checkpoint, read_checkpoint
 from wal.contents import (
     TRIES,
     Contents,
@@ -267,9 +268,10 @@ def _count(found: PartitionStats, row: FrameInfo) -> None:
 
 
 def find_files(fs: FileSystem, path: str) -> list[str]:
-    """All segment, index, journal, checkpoint and snapshot files at or below `path`, in order."""
+    """All segment, index, journal, checkpoint, catalog and snapshot files at or below `path`, in order."""
     name = path.rpartition("/")[2]
-    if is_segment(path) or is_journal(path) or is_index(path) or checkpoint_sequence(name) is not None or snapshot_index(name) is not None:
+    numbered = any(number(name) is not None for number in (checkpoint_sequence, catalog_sequence, snapshot_index))
+    if is_segment(path) or is_journal(path) or is_index(path) or numbered:
         return [path] if fs.exists(path) else []
     return [found for child in fs.list(path) for found in find_files(fs, f"{path.rstrip('/')}/{child}")]
 
@@ -434,11 +436,20 @@ def _problem(text: str, torn: bool, folder: str = "") -> Problem:
 # Other files
 
 
+def _verify_catalog(data: bytes, path: str) -> None:
+    try:
+        unpack_catalog(data)
+    except ValueError as error:
+        raise DamageError(f"{path}: position 0: {error}: a node replaces its catalog after each start") from error
+
+
 def _verify_other(fs: FileSystem, path: str, report: VerifyReport) -> None:
     name = path.rpartition("/")[2]
     try:
-        if checkpoint_sequence(name) is not None:
-            unpack_checkpoint(read_file(fs, path), path)
+        if (sequence := checkpoint_sequence(name)) is not None:
+            read_checkpoint(fs, parent(path), sequence)
+        elif catalog_sequence(name) is not None:
+            _verify_catalog(read_file(fs, path), path)
         elif snapshot_index(name) is not None:
             load_snapshot(fs, path, False)
         elif name.endswith(".idx"):
@@ -446,4 +457,5 @@ def _verify_other(fs: FileSystem, path: str, report: VerifyReport) -> None:
             if reason and fs.exists(path.removesuffix(".idx") + ".log"):
                 report.problems.append(Problem(path, 0, f"{reason}: it will be rebuilt from the segment", True))
     except DamageError as error:
-        report.problems.append(_problem(str(error), False))
+        if fs.exists(path):  # a running node removes old checkpoints, then their catalogs
+            report.problems.append(_problem(str(error), False))

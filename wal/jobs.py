@@ -11,7 +11,9 @@ import os
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 
-from wal.checkpoint import Checkpoint, Removal, write_checkpoint, write_raft_file
+from wal.catalog import Rows
+from wal.checkpoint import Checkpoint, Removal, write_raft_file
+from wal.checkpoint_writer import CheckpointWriter
 from wal.entry import Buffer
 from wal.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
 from wal.filesystem import FileSystem, check_space, parent
@@ -183,12 +185,14 @@ class WriteBehindJob(BackgroundJob):
 class CheckpointJob(BackgroundJob):
     """fsync the segments, write the checkpoint, then update the human-readable copies of hard states."""
 
-    __slots__ = ("_paths", "_raft_files", "checkpoint")
+    __slots__ = ("_paths", "_raft_files", "_sealed", "_writer", "checkpoint")
 
-    def __init__(self, fs: FileSystem, root: str, checkpoint: Checkpoint, paths: Sequence[str], raft_files: Sequence[int]) -> None:
+    def __init__(self, writer: CheckpointWriter, checkpoint: Checkpoint, sealed: Rows, paths: Sequence[str], raft_files: Sequence[int]) -> None:
         """`paths`: segment files written since the last checkpoint; `raft_files`: positions in `checkpoint.groups` whose copies have changed."""
-        super().__init__(fs, root)
+        super().__init__(writer.fs, writer.directory)
+        self._writer = writer
         self.checkpoint = checkpoint
+        self._sealed = sealed
         self._paths = paths
         self._raft_files = raft_files
 
@@ -205,7 +209,7 @@ class CheckpointJob(BackgroundJob):
             directories[parent(path)] = None
         for directory in directories:
             self.fs.sync_directory(directory)
-        write_checkpoint(self.fs, self.root, self.checkpoint)
+        self._writer.write(self.checkpoint, self._sealed)
         for at in self._raft_files:
             record = self.checkpoint.groups[at]
             write_raft_file(self.fs, f"{self.root}/wal/{record.topic}/raft_{record.partition}", record)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from wal.checkpoint import Checkpoint, Removal, checkpoint_name, unpack_checkpoint
+from wal.checkpoint import Checkpoint, Removal, checkpoint_name, read_checkpoint
 from wal.errors import DamageError
-from wal.filesystem import FileSystem, read_file
+from wal.filesystem import FileSystem
 from wal.recovery import RecoveredGroup
 from wal.segment import parse_segment_name
 
@@ -53,7 +53,7 @@ def _named_before(fs: FileSystem, directory: str, checkpoint: Checkpoint) -> set
     if not fs.exists(path):
         return set()
     try:
-        previous = unpack_checkpoint(read_file(fs, path), path)
+        previous = read_checkpoint(fs, directory, checkpoint.sequence - 1)
     except DamageError:
         return set()  # recovery can never use it
     return {(group.topic, group.partition, segment.number) for group in previous.groups for segment in group.segments}

@@ -32,6 +32,7 @@ from wal.segment import (
     released,
     segment_name,
 )
+from wal.segment_list import first_index_of, first_offset_of
 from wal.settings import BLOCK_BYTES
 
 INDEXES_MAX = 128
@@ -316,11 +317,10 @@ def plan_read(log: Log, access: SegmentAccess, low: int, max_bytes: int) -> Read
     job = ReadJob(log.memory_slice(low, max_bytes) or [])
     if job.entries or low < log.first_index or low > log.last_index:
         return job
-    infos = log.durable.segments.all()
-    at = bisect_right(infos, low, key=attrgetter("first_index")) - 1
-    if at >= 0 and low <= infos[at].last_index:
-        start = _recent(infos[at].recent, low, "first_index")
-        job.plan(access, _place(log, access, infos[at], start), Wanted(low, -1, -1, infos[at].last_index + 1, max_bytes))
+    info = log.durable.segments.find(low, first_index_of)
+    if info is not None and low <= info.last_index:
+        start = _recent(info.recent, low, "first_index")
+        job.plan(access, _place(log, access, info, start), Wanted(low, -1, -1, info.last_index + 1, max_bytes))
     return job
 
 
@@ -330,17 +330,16 @@ def plan_read_at_offset(log: Log, access: SegmentAccess, offset: int, max_bytes:
     if index is not None:
         return ReadJob(log.memory_slice(index, max_bytes) or [])
     job = ReadJob([])
-    infos = log.durable.segments.all()
-    at = bisect_right(infos, offset, key=attrgetter("first_offset")) - 1
-    if at >= 0 and log.start_offset <= offset < log.durable.segments.written_offset:
-        start = _recent(infos[at].recent, offset, "base_offset")
-        job.plan(access, _place(log, access, infos[at], start), Wanted(-1, offset, -1, infos[at].last_index + 1, max_bytes))
+    info = log.durable.segments.find(offset, first_offset_of)
+    if info is not None and log.start_offset <= offset < log.durable.segments.written_offset:
+        start = _recent(info.recent, offset, "base_offset")
+        job.plan(access, _place(log, access, info, start), Wanted(-1, offset, -1, info.last_index + 1, max_bytes))
     return job
 
 
 def plan_read_at_timestamp(log: Log, access: SegmentAccess, timestamp_ms: int) -> ReadJob:
     """Plan a read of the first piece that can contain a record with a timestamp ≥ timestamp_ms; without one, of the entries in memory."""
-    for info in log.durable.segments.all():
+    for info in log.durable.segments:
         if info.max_timestamp >= timestamp_ms and info.last_index >= log.first_index:
             job = ReadJob([])
             low = log.first_index if info.first_index < log.first_index else -1

@@ -322,7 +322,8 @@ def group_from_record(record: GroupRecord, version: int) -> RecoveredGroup:
     durable.runs = [(term, index, offset) for term, index, offset in record.runs]
     infos = [SegmentInfo(*msgspec.structs.astuple(segment)) for segment in record.segments]  # the same fields in the same order
     if infos:
-        segments.sealed, segments.active = infos[:-1], infos[-1]
+        segments.sealed.splice(0, 0, infos[:-1])
+        segments.active = infos[-1]
         segments.resume = True
     group = RecoveredGroup(group_id(record.topic_id, record.partition), record.topic, durable)
     durable.applied = AppliedState(*record.applied) if record.applied is not None else None

@@ -358,7 +358,7 @@ def _replace(log: Log, job: RewriteJob, wall_ms: Callable[[], int] | None) -> bo
     made.rewritten_ms = max(times) if min(times) >= 0 else -1
     if not job.changed:
         infos[0].rewritten_ms = made.rewritten_ms
-        return True
+        return log.durable.segments.replace(infos, infos[0])
     if not log.durable.segments.replace(infos, made):
         return False
     log.evict(made.last_index)

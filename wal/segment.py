@@ -33,7 +33,6 @@ from wal.frame import (
     unpack_state,
 )
 from wal.gaps import entries_of, whole_gap
-from wal.numbers import Numbers
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES
 
@@ -177,76 +176,6 @@ class SegmentInfo:
     state_bytes: int = 0
     rewritten_ms: int = -1
     recent: list[PieceRecord] = field(default_factory=list)
-
-
-class Segments:
-    """All segments of one group.
-
-    Invariants: `sealed` and then `active` contain consecutive entries up to `written_index`; all of them are committed and were flushed in the
-    journal. Segment numbers are never reused.
-    """
-
-    __slots__ = ("active", "coming", "numbers", "obsolete", "resume", "sealed", "written_index", "written_offset", "written_term")
-
-    def __init__(self, index: int, term: int, next_offset: int) -> None:
-        self.sealed: list[SegmentInfo] = []
-        self.active: SegmentInfo | None = None
-        self.numbers = Numbers()
-        self.coming = 0  # number of the next active segment, once its first piece is planned
-        self.obsolete: list[int] = []  # numbers of files to remove after the next checkpoint
-        self.written_index = index
-        self.written_term = term
-        self.written_offset = next_offset
-        self.resume = False  # the active segment may have bytes of an unfinished write after its end
-
-    def all(self) -> list[SegmentInfo]:
-        return self.sealed if self.active is None else [*self.sealed, self.active]
-
-    def reset(self, index: int, term: int, next_offset: int) -> None:
-        """Make all segments obsolete; the next entry is `index` + 1."""
-        self.obsolete.extend(info.number for info in self.all())
-        self.sealed = []
-        self.active = None
-        self.written_index, self.written_term, self.written_offset = index, term, next_offset
-
-    def drop_before(self, index: int) -> None:
-        """Make sealed segments obsolete whose entries are all below `index`."""
-        while self.sealed and self.sealed[0].last_index < index:
-            self.obsolete.append(self.sealed.pop(0).number)
-
-    def reserve(self) -> int:
-        """Take a number for a new file."""
-        self.numbers.next += 1
-        return self.numbers.next - 1
-
-    def replace(self, old: Sequence[SegmentInfo], new: SegmentInfo) -> bool:
-        """Put `new` in the place of `old`, which become obsolete. False if some of them no longer exist."""
-        place = next((at for at, info in enumerate(self.sealed) if info is old[0]), -1)
-        if place < 0 or len(old) > len(self.sealed) - place or any(a is not b for a, b in zip(old, self.sealed[place:], strict=False)):
-            return False
-        self.sealed[place : place + len(old)] = [new]
-        self.obsolete.extend(info.number for info in old)
-        return True
-
-    def rewritten_offset(self) -> int:
-        """End of the first segments that were all rewritten."""
-        for info in self.all():
-            if info.rewritten_ms < 0:
-                return info.first_offset
-        return 0
-
-    def start_at(self, offset: int) -> SegmentInfo | None:
-        """The last segment with a state that begins at or before `offset`."""
-        found = None
-        for info in self.all():
-            if info.first_offset > offset:
-                break
-            if info.state_bytes:
-                found = info
-        return found
-
-    def size_bytes(self) -> int:
-        return sum(info.end_position for info in self.all())
 
 
 def entry_frames_bytes(entries: Sequence[Entry]) -> int:

@@ -19,7 +19,8 @@ class WalSettings:
 
     `memory_limit_bytes` 0: half the journal. `segment_piece_bytes`: a group with this much is written behind; `segment_piece_bytes_max`: largest
     piece. `cache_bytes`: entries kept in memory after they are in segments, for readers of the log's end. `reserve_bytes`: free space that segments
-    never use; a full disk needs it for two more journal files, checkpoints and deletions.
+    never use; a full disk needs it for two more journal files, checkpoints and deletions. `checkpoint_segments_max`: sealed segments
+    that a checkpoint lists itself; the others are in the catalog.
     """
 
     journal_file_bytes: int = 32 << 20
@@ -33,6 +34,7 @@ class WalSettings:
     memory_limit_bytes: int = 0
     cache_bytes: int = 32 << 20
     reserve_bytes: int = 96 << 20
+    checkpoint_segments_max: int = 1000
     direct: bool = True
 
     def __post_init__(self) -> None:

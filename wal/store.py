@@ -13,6 +13,7 @@ from typing import cast
 from wal import api
 from wal.api import AppliedState, Flush, Job
 from wal.checkpoint import CHECKPOINT_VERSION, Checkpoint, Removal
+from wal.checkpoint_writer import CheckpointWriter
 from wal.directory import open_directory
 from wal.entry import Entry, GroupId
 from wal.errors import DiskFullError, FlushError, TemporaryError, check
@@ -84,6 +85,7 @@ class WalStore:
         self._checkpoint_wanted = False
         self.space_needed_bytes = settings.reserve_bytes
         self._checkpoint_sequence = 1
+        self._checkpoint_writer = CheckpointWriter(fs, directory, settings.checkpoint_segments_max)
         self._captured: dict[GroupLog, tuple[AppliedState, int]] | None = None
         self._raft_written: dict[GroupId, tuple[object, ...]] = {}
         self._trash = Trash(fs, directory)
@@ -121,6 +123,7 @@ class WalStore:
             self._flushed_number = scan.last_number
             self._flushed_generation = scan.blocks[-1].header.generation if scan.blocks else checkpoint.flush_generation
             self._checkpoint_sequence = opened.sequence + 1
+            self._checkpoint_writer.continue_after(checkpoint)
             self._checkpoint_wanted = bool(opened.problem)
             self._removals.pending = opened.replay.removals
             self.lost = opened.replay.lost
@@ -567,7 +570,8 @@ class WalStore:
                 changed.append(at)
         unsynced = self._write_behind.unsynced
         paths = list(unsynced)
-        job = CheckpointJob(self.fs, self.directory, checkpoint, paths, changed)
+        sealed = {log.group_id: rows for log in logs if (rows := log.durable.segments.sealed.rows)}
+        job = CheckpointJob(self._checkpoint_writer, checkpoint, sealed, paths, changed)
 
         def complete() -> None:
             self._background_done(job)

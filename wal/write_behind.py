@@ -123,7 +123,6 @@ class WriteBehind:
         number, position, _ = task.place
         if task.header is not None:
             if segments.active is not None:
-                segments.active.recent.clear()
                 segments.sealed.append(segments.active)
             created_ms = log.starts.pop(0).created_ms if task.state is not None else self._owner.wall_ms()
             segments.active = SegmentInfo(

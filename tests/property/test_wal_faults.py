@@ -21,6 +21,7 @@ from wal.settings import BLOCK_BYTES, WalSettings
 from wal.store import WalStore
 
 SETTINGS = WalSettings(
+    checkpoint_segments_max=2,
     journal_file_bytes=16 << 10,
     segment_bytes=16 << 10,
     segment_piece_bytes=4 << 10,

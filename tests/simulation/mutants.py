@@ -33,14 +33,16 @@ from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.whole.cluster import WHOLE
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workload import REPLICATION
-from wal import checkpoint, recovery
+from wal import recovery
+from wal.checkpoint_writer import CheckpointWriter
 from wal.durable import DurableLog
 from wal.errors import DamageError
 from wal.group_log import GroupLog
 from wal.jobs import CheckpointJob, FlushJob
 from wal.journal import padded, unpack_block
 from wal.read_job import ReadJob
-from wal.segment import SegmentInfo, Segments
+from wal.segment import SegmentInfo
+from wal.segment_list import Segments
 from wal.settings import BLOCK_BYTES
 from wal.store import WalStore
 
@@ -292,7 +294,7 @@ def _failed_read_is_damage() -> list[Patch]:
 
 
 def _journal_reused_before_the_checkpoint() -> list[Patch]:
-    return [(checkpoint, "write_checkpoint", lambda *args, **kwargs: None)]
+    return [(CheckpointWriter, "write", lambda *args, **kwargs: None)]
 
 
 def _deposed_leader_serves_until_the_next_turn() -> list[Patch]:

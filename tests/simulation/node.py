@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 SNAPSHOT_DIRECTORY = "snapshots"
 TINY = WalSettings(
+    checkpoint_segments_max=2,
     journal_file_bytes=20 << 10,
     journal_files=3,
     segment_piece_bytes=4 << 10,

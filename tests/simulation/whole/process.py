@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster
 
 TINY = WalSettings(
+    checkpoint_segments_max=2,
     journal_file_bytes=48 << 10,
     journal_files=3,
     segment_piece_bytes=8 << 10,

@@ -131,5 +131,5 @@ def test_a_checkpoint_of_a_newer_version_is_refused() -> None:
     data[8] = CHECKPOINT_VERSION + 1
     with_crc = bytes(data[:24]) + crc32c(data[:24]).to_bytes(4, "little") + bytes(data[28:])
     write_durably(fs, "/d/checkpoint_000000000003", with_crc)
-    with pytest.raises(DataDirectoryError, match="checkpoint version 4 is not known"):
+    with pytest.raises(DataDirectoryError, match="checkpoint version 5 is not known"):
         open_store(fs)
