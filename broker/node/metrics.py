@@ -16,6 +16,7 @@ from broker.node.health import Health
 from broker.node.neighbours import Follower
 from broker.node.problems import DEGRADED, UNHEALTHY, status_of
 from broker.node.progress import Progress
+from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Scrubbing
@@ -46,6 +47,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     yield from _node(base, progress, health)
     if member is not None:
         yield from _logs(member.retention)
+        yield from _compactions(member.cleaning.topics)
         yield from _copies(list(member.copying.copies()))
         yield from _scrubbing(member.scrubbing)
         yield from _consumers(member.consumer_lag)
@@ -106,6 +108,21 @@ def _logs(retention: Retention) -> Iterator[Family]:
     yield _by_topic("chronik_retention_deleted_bytes_total", COUNTER, "Bytes deleted by retention (counted by the leader).", sizes)
     times = {topic: total.last_ms / 1000 for topic, total in deleted.items()}
     yield _by_topic("chronik_retention_last_deletion_timestamp_seconds", GAUGE, "When retention last deleted records.", times)
+    dirty = {topic: logs.dirty_ratio for topic, logs in topics.items() if logs.dirty_ratio >= 0}
+    yield _by_topic("chronik_compaction_dirty_ratio", GAUGE, "Largest share of one log's sealed segments that was never compacted.", dirty)
+
+
+def _compactions(topics: Mapping[str, Compacted]) -> Iterator[Family]:
+    def each(value: Callable[[Compacted], float]) -> dict[str, float]:
+        return {topic: value(total) for topic, total in topics.items()}
+
+    yield _by_topic("chronik_compaction_passes_total", COUNTER, "Completed compactions of one log.", each(lambda total: total.passes))
+    failures = "Compactions that were interrupted, or skipped an unreadable batch."
+    yield _by_topic("chronik_compaction_failures_total", COUNTER, failures, each(lambda total: total.failures))
+    yield _by_topic("chronik_compaction_removed_bytes_total", COUNTER, "Bytes removed by compaction.", each(lambda total: total.removed_bytes))
+    yield _by_topic("chronik_compaction_seconds_total", COUNTER, "Duration of compactions.", each(lambda total: total.seconds))
+    last = "When the last compaction was completed, 0 never."
+    yield _by_topic("chronik_compaction_last_timestamp_seconds", GAUGE, last, each(lambda total: total.last_ms / 1000))
 
 
 def _copies(copies: list[Copy]) -> Iterator[Family]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 
 from broker.io.helper import Channel
@@ -30,8 +31,20 @@ RETRY_MS = 60_000
 PARTITIONS_PER_TURN = 500
 
 
+@dataclass(slots=True)
+class Compacted:
+    """Compactions of a topic's replicas on this node since its start. `failures`: passes that were interrupted, or skipped an unreadable batch.
+    `last_ms`: wall time when the last pass was completed."""
+
+    passes: int = 0
+    failures: int = 0
+    removed_bytes: int = 0
+    seconds: float = 0.0
+    last_ms: int = 0
+
+
 class Cleaning:
-    """One per node. `passes`: completed ones."""
+    """One per node. `passes`: completed ones. `topics`: by name."""
 
     __slots__ = (
         "_best",
@@ -46,6 +59,7 @@ class Cleaning:
         "_waiting",
         "_wall_time_ms",
         "passes",
+        "topics",
     )
 
     def __init__(
@@ -70,6 +84,7 @@ class Cleaning:
         self._waiting: list[GroupId] = []  # logs to compare before the next pass
         self._best: tuple[GroupId, float] | None = None  # the most urgent log so far, and its urgency
         self.passes = 0
+        self.topics: dict[str, Compacted] = {}
 
     def run(self, now_ms: int, partitions: Mapping[GroupId, Partition]) -> None:
         """Start a pass if none is running and a log needs one. Each call compares some of the logs, because there may be many; the last of these
@@ -82,6 +97,9 @@ class Cleaning:
             self._next_ms = now_ms + int_setting(self._settings, "log.cleaner.backoff.ms")
             self._ends = {group_id: end for group_id, end in self._ends.items() if partitions.get(group_id) is end[0]}
             self._retry_ms = {group_id: at for group_id, at in self._retry_ms.items() if at > now_ms}
+            if self.topics:
+                names = {partition.topic for partition in partitions.values()}
+                self.topics = {topic: total for topic, total in self.topics.items() if topic in names}
             self._waiting, self._best = list(partitions), None
         turn = self._waiting[-PARTITIONS_PER_TURN:]
         del self._waiting[-PARTITIONS_PER_TURN:]
@@ -112,18 +130,24 @@ class Cleaning:
         size_before = partition.group.log.size_bytes
         cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper)
         self._running = True
-        cleaner.start(partial(self._done, partition, size_before, self._clock.now_ms()))
+        cleaner.start(partial(self._done, partition, cleaner, size_before, self._clock.now_ms()))
 
-    def _done(self, partition: Partition, size_before: int, started_ms: int, end_offset: int) -> None:
+    def _done(self, partition: Partition, cleaner: LogCleaner, size_before: int, started_ms: int, end_offset: int) -> None:
         """`end_offset`: the log is compacted up to here, -1 if the pass has failed."""
         self._running = False
+        seconds = (self._clock.now_ms() - started_ms) / 1000
+        total = self.topics.setdefault(partition.topic, Compacted())
+        total.seconds += seconds
+        total.removed_bytes += cleaner.removed_bytes
+        total.failures += end_offset < 0 or cleaner.skipped
         if end_offset < 0:
             self._retry_ms[partition.group_id] = self._clock.now_ms() + RETRY_MS
             return
         self.passes += 1
+        total.passes += 1
+        total.last_ms = self._wall_time_ms()
         self._ends[partition.group_id] = partition, end_offset
         self._next_ms = 0  # look for the next log at once
         size = partition.group.log.size_bytes
-        seconds = (self._clock.now_ms() - started_ms) / 1000
         text = "%s-%d: compacted up to offset %d, from %d to %d bytes in %.2f s"
         log.info(text, partition.topic, partition.index, end_offset, size_before, size, seconds)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from broker.errors import ErrorCode
+from broker.partition.cleaning.scope import dirty_ratio
 from broker.partition.partition import Partition
 from broker.partition.retention import Deletion, expired, superseded
 from wal.api import SegmentSummary
@@ -25,11 +26,15 @@ SEGMENTS_PER_TURN = 200
 
 @dataclass(slots=True)
 class TopicLogs:
-    """The logs of one topic's replicas on this node. `oldest_ms`: wall time when the oldest segment began, -1 unknown."""
+    """The logs of one topic's replicas on this node. `oldest_ms`: wall time when the oldest segment began, -1 unknown.
+
+    `dirty_ratio`: the largest share of one log's sealed segments that was never compacted; -1 if the topic is not compacted.
+    """
 
     size_bytes: int = 0
     segments: int = 0
     oldest_ms: int = -1
+    dirty_ratio: float = -1.0
 
 
 @dataclass(slots=True)
@@ -111,6 +116,8 @@ class Retention:
         topic = self._counting.setdefault(partition.topic, TopicLogs())
         topic.size_bytes += sum(segment.size_bytes for segment in segments)
         topic.segments += len(segments)
+        if partition.config.compacted and not partition.observed:
+            topic.dirty_ratio = max(topic.dirty_ratio, dirty_ratio(segments[:-1]))
         began_ms = segments[0].created_ms
         if began_ms >= 0:
             topic.oldest_ms = min(topic.oldest_ms, began_ms) if topic.oldest_ms >= 0 else began_ms

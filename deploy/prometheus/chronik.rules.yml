@@ -133,6 +133,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} replicas with damaged files"
           runbook: docs/operations/disk-lost.md
+      - alert: ChronikCompactionFails
+        expr: increase(chronik_compaction_failures_total[1h]) > 2 and increase(chronik_compaction_failures_total[1h]) >= increase(chronik_compaction_passes_total[1h])
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot compact {{ $labels.topic }}; its log says why"
+          runbook: docs/operations/disk-full.md
 
   - name: chronik-load
     rules:

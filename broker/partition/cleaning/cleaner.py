@@ -58,7 +58,7 @@ class Closing:
 class LogCleaner:
     """One pass. `done(end)` is called once, with the offset up to which the log is compacted, or -1 if the pass has failed.
 
-    Loop thread only, except for the steps of `_work`. Only one step runs at a time.
+    Loop thread only, except for the steps of `_work`. Only one step runs at a time. `skipped`: whether an entry could not be cleaned.
     """
 
     __slots__ = (
@@ -74,6 +74,8 @@ class LogCleaner:
         "_start_offset",
         "_stop_index",
         "_work",
+        "removed_bytes",
+        "skipped",
     )
 
     def __init__(
@@ -86,6 +88,8 @@ class LogCleaner:
         self._partition = partition
         self._name = f"{partition.topic}-{partition.index}"
         self._clock = clock
+        self.removed_bytes = 0
+        self.skipped = False
         self._done: Callable[[int], None] = lambda end_offset: None
         self._groups: list[tuple[int, int, bool]] = []
         self._job: RewriteJob | None = None
@@ -110,6 +114,7 @@ class LogCleaner:
         return Plan(self._start_offset, end_offset, removable, active, aborted, not self._alone)
 
     def _warn(self, text: str) -> None:
+        self.skipped = True
         log.warning("%s: %s", self._name, text)
 
     def _is_alone(self) -> bool:
@@ -146,7 +151,8 @@ class LogCleaner:
         self._end(-1)
 
     def _end(self, end_offset: int) -> None:
-        self._partition.group.read(Step(Closing(self._work)), lambda _: self._done(end_offset))
+        done, self._done = self._done, lambda end_offset: None  # it refers to this object; the cycle would keep all keys in memory
+        self._partition.group.read(Step(Closing(self._work)), lambda _: done(end_offset))
 
     def _scanned(self) -> None:
         self._end_offset = end_offset = self._work.scanned()
@@ -173,7 +179,9 @@ class LogCleaner:
             return
         self._partition.on_compacted(self._work.settled())
         job, self._job = self._job, None
+        size_before = self._partition.group.log.size_bytes
         if job is not None and not job.complete():
             self._fail(FileNotFoundError("the first segments were deleted meanwhile"))  # those after them still have their old values
             return
+        self.removed_bytes += max(0, size_before - self._partition.group.log.size_bytes)
         self._rewrite_next()

@@ -96,3 +96,9 @@ def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig) ->
             found.append(1)
             size = segment.size_bytes
     return found
+
+
+def dirty_ratio(segments: Sequence[Segment]) -> float:
+    """Return the share of the sealed `segments` whose records were never compacted."""
+    dirty = sum(segment.size_bytes for segment in segments if segment.rewritten_ms < 0 and segment.first_offset < segment.end_offset)
+    return dirty / max(1, sum(segment.size_bytes for segment in segments))

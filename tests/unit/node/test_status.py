@@ -21,6 +21,7 @@ from broker.node.neighbours import Absence, NodeReport, Received
 from broker.node.problems import Problem, partition_problems
 from broker.node.progress import Progress
 from broker.node.status import NodeView
+from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs
 from raft.api import ReplicaStatus
@@ -110,13 +111,14 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     elections = SimpleNamespace(leader_alive=lambda group: True)
     flushing = SimpleNamespace(running_ms=0)
     driver = SimpleNamespace(groups={META_GROUP: group}, peers=peers, elections=elections, identity=SimpleNamespace(node=1), flushing=flushing)
-    retention = SimpleNamespace(topics={"orders": TopicLogs(500, 2, 7_000)}, deleted={"orders": Deleted(30, 900, 8_000)})
+    retention = SimpleNamespace(topics={"orders": TopicLogs(500, 2, 7_000, 0.25)}, deleted={"orders": Deleted(30, 900, 8_000)})
     scrubbing = SimpleNamespace(waiting={}, checked_bytes=700, damaged_segments=1, completed_ms=9_000)
     meta = SimpleNamespace(snapshot_size=77)
     lags = [PartitionLag("orders", number, 5, 9, 4, age_ms, "ok") for number, age_ms in ((0, 1500), (1, None))]
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
-    parts = {"retention": retention, "scrubbing": scrubbing, "copying": copying, "consumer_lag": watch}
+    cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})
+    parts = {"retention": retention, "cleaning": cleaning, "scrubbing": scrubbing, "copying": copying, "consumer_lag": watch}
     node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, **parts)
     view = view_of(node)
     node.health.neighbours.absent = {3: Absence(1_799_999_990_000, "port 9093 is closed (ConnectionRefused)")}
@@ -286,6 +288,12 @@ def test_documented_metrics_are_exported(node):
         'chronik_topic_log_bytes{topic="orders"} 500.0',
         'chronik_topic_segments{topic="orders"} 2.0',
         'chronik_topic_oldest_segment_timestamp_seconds{topic="orders"} 7.0',
+        'chronik_compaction_dirty_ratio{topic="orders"} 0.25',
+        'chronik_compaction_passes_total{topic="orders"} 3.0',
+        'chronik_compaction_failures_total{topic="orders"} 1.0',
+        'chronik_compaction_removed_bytes_total{topic="orders"} 800.0',
+        'chronik_compaction_seconds_total{topic="orders"} 1.5',
+        'chronik_compaction_last_timestamp_seconds{topic="orders"} 6.0',
         'chronik_retention_deleted_records_total{topic="orders"} 30.0',
         'chronik_retention_deleted_bytes_total{topic="orders"} 900.0',
         'chronik_retention_last_deletion_timestamp_seconds{topic="orders"} 8.0',
