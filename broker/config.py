@@ -69,14 +69,13 @@ class NetworkConfig:
 
 @dataclass(frozen=True, slots=True)
 class StorageConfig:
-    """Storage. `sync_mode`: "always" = fsync before the acknowledgement, "periodic" = after it.
+    """Files of the log.
 
     `profile`: one of `wal.settings.PROFILES`, the size limits of a flush. `scrub_*`: checks of old segments, at 0 bytes per second none.
     """
 
     wal_dir: Path
     snapshot_dir: Path
-    sync_mode: str = "always"
     profile: str = "high"
     segment_size_bytes: int = 256 * MIB
     snapshot_compression: str = "zstd"

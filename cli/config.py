@@ -126,8 +126,6 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
         _check_relations(settings)
     if settings.problems:
         raise ConfigError(settings.problems)
-    if settings.text("cluster.storage.wal_sync_mode") == "periodic":
-        settings.warnings.append("cluster.storage.wal_sync_mode = periodic is not implemented; every record is fsynced before its acknowledgement")
     unused = without_effect(settings.kafka, BROKER_SETTINGS)
     if unused:
         settings.warnings.append(f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(unused)}")
@@ -246,6 +244,11 @@ def _check_relations(settings: Settings) -> None:
     if segment % SEGMENT_SIZE_UNIT:
         nearest_size = segment - segment % SEGMENT_SIZE_UNIT
         problems.append(f"cluster.storage.wal_segment_size ({segment}) must be a multiple of {SEGMENT_SIZE_UNIT}; write {nearest_size}")
+    if settings.text("cluster.storage.wal_sync_mode") != "always":
+        problems.append(
+            "cluster.storage.wal_sync_mode can only be 'always', because a power failure would otherwise lose acknowledged records; "
+            "remove it. For faster writes see docs/operations/high-write-latency.md"
+        )
     _check_wal_dir(settings)
     problems.extend(
         f"kafka_tls.{name} is set, but the Kafka port has no TLS; set kafka_tls.cert_file, or remove it"
@@ -336,7 +339,6 @@ def node_config(settings: Settings) -> NodeConfig:
         storage=StorageConfig(
             wal_dir=Path(wal_dir).absolute() if wal_dir else data_dir / "wal",
             snapshot_dir=Path(snapshot_dir).absolute() if snapshot_dir else data_dir / "snapshots",
-            sync_mode=settings.text("cluster.storage.wal_sync_mode"),
             profile=settings.text("cluster.storage.wal_profile"),
             segment_size_bytes=settings.number("cluster.storage.wal_segment_size"),
             snapshot_compression=settings.text("cluster.storage.snapshot_compression"),

@@ -178,13 +178,7 @@ _DEFINITIONS = (
     Key("cluster.network.tls_ca_file", Kind.TEXT, "", "Certificates of trusted authorities for connections between nodes."),
     Key("cluster.storage.wal_dir", Kind.TEXT, "", "Directory of the log; unset: data_dir/wal."),
     Key("cluster.storage.snapshot_dir", Kind.TEXT, "", "Directory of snapshots; unset: data_dir/snapshots."),
-    Key(
-        "cluster.storage.wal_sync_mode",
-        Kind.TEXT,
-        "always",
-        "fsync before ('always') or after ('periodic') the acknowledgement.",
-        choices=("always", "periodic"),
-    ),
+    Key("cluster.storage.wal_sync_mode", Kind.TEXT, "always", "Only 'always': every record is fsynced before its acknowledgement."),
     Key(
         "cluster.storage.wal_profile",
         Kind.TEXT,

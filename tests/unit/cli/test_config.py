@@ -162,7 +162,7 @@ def test_unsupported_storage_settings_are_reported(tmp_path):
     assert "make that a symbolic link" in problems({**where, "cluster.storage.wal_dir": "/mnt/ssd"})[0]
     assert node_config(load({**where, "cluster.storage.wal_dir": str(tmp_path / "wal")}, {}, None)).storage.wal_dir == tmp_path / "wal"
     assert problems({"cluster.storage.wal_segment_size": 100_001})[0].endswith("must be a multiple of 4096; write 98304")
-    assert "is not implemented" in load({"cluster.storage.wal_sync_mode": "periodic"}, {}, None).warnings[0]
+    assert "can only be 'always', because" in problems({"cluster.storage.wal_sync_mode": "periodic"})[0]
 
 
 def test_cluster_mode_is_enabled_by_addresses_and_seeds():
