@@ -114,7 +114,7 @@ soak: $(STAMP)
 
 # Small logs that delete all the time under load, with kill -9: disk use stays below its limit, memory does not grow. SECONDS=1800
 retention: $(STAMP)
-	$(BIN)/python -m tests.chaos.retention --seconds $(or $(SECONDS),1800) --kill-every 60
+	$(BIN)/python -m tests.chaos.retention --seconds $(or $(SECONDS),1800) --retention 200 --kill-every 60 --plot benchmarks/results/retention.png
 
 # Many groups commit offsets again and again; then their topic is small, and the next coordinator answers at once. COMMITS=10000000
 commits: $(STAMP)

@@ -10,6 +10,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -234,12 +235,14 @@ class ProcessCluster:
         return "\n".join(f"--- log of node {node.node}:\n{node.log_tail(lines)}" for node in self.nodes.values())
 
     def surprises(self) -> list[str]:
-        """Log lines that must never occur, such as tracebacks."""
+        """Log lines that must never occur, such as tracebacks, each with the line before it."""
         found = []
         for node in self.nodes.values():
             text = node.log.read_text(errors="replace") if node.log.exists() else ""
             found += [
-                f"node {node.node}: {line}" for line in text.splitlines() if any(w in line for w in ("Traceback", "InvariantError", "AssertionError"))
+                f"node {node.node}: {before}\n{line}"
+                for before, line in pairwise(["", *text.splitlines()])
+                if any(w in line for w in ("Traceback", "InvariantError", "AssertionError"))
             ]
         return found
 

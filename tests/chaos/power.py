@@ -80,7 +80,7 @@ def run(cycles: int, seed: int, directory: Path, kinds: tuple[str, ...] = KINDS,
             if found:
                 break
         found = finish(cluster, load, found)
-        print(f"{cycles} cycles in {time.monotonic() - started:.0f} s, {load.acknowledged} records acknowledged, {len(found)} anomalies")
+        print(f"{cycle + 1} cycles in {time.monotonic() - started:.0f} s, {load.acknowledged} records acknowledged, {len(found)} anomalies")
     return len(found)
 
 

@@ -3,6 +3,8 @@
 Measures the disk use of the topic and the memory of each node every half second. The disk use must stay below the limit in `docs/retention.md`.
 Memory must not grow: its highest value in the last third of the run may exceed that of the second third only by GROWTH_BYTES. At the end a new
 consumer reads what is left: offsets without gaps, and at each offset the record that was acknowledged there.
+
+The first node is never killed if there are others: a restart would hide a leak.
 """
 
 from __future__ import annotations
@@ -81,6 +83,32 @@ def growth(samples: list[int]) -> list[str]:
     return [f"memory grows: {text}"] if peaks[2] > peaks[1] + GROWTH_BYTES else []
 
 
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """Bytes of each node, `seconds` after the start."""
+
+    seconds: float
+    disk: list[int]
+    memory: list[int]
+
+
+def draw(samples: list[Sample], limit: int, path: Path) -> None:
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(8, 5), layout="constrained")
+    disk, memory = figure.subplots(2, sharex=True)
+    minutes = [sample.seconds / 60 for sample in samples]
+    for number in reversed(range(len(samples[0].disk))):
+        disk.plot(minutes, [sample.disk[number] / MIB for sample in samples], linewidth=0.6)
+        memory.plot(minutes, [sample.memory[number] / MIB for sample in samples], linewidth=0.9, label=f"node {number + 1}")
+    disk.axhline(limit / MIB, color="black", linestyle=":", label="documented limit")
+    disk.set(ylabel="disk, MiB", ylim=(0, None))
+    memory.set(ylabel="memory, MiB", ylim=(0, None), xlabel="minutes")
+    for axes in (disk, memory):
+        axes.legend(fontsize=8, frameon=False, loc="lower right", ncols=3, reverse=True)
+    figure.savefig(path, dpi=100)
+
+
 def wrong_records(load: Load) -> list[str]:
     """Read what is left and compare it with what was acknowledged."""
     found = []
@@ -97,9 +125,10 @@ def wrong_records(load: Load) -> list[str]:
     return found
 
 
-def run(directory: Path, nodes: int, seconds: int, mb_per_second: int, retention_mb: int, kill_every_s: int, seed: int) -> int:
+def run(directory: Path, options: argparse.Namespace) -> int:
     """Returns the number of problems."""
-    rng = random.Random(seed)
+    nodes, seconds, mb_per_second, retention_mb, kill_every_s = options.nodes, options.seconds, options.rate, options.retention, options.kill_every
+    rng = random.Random(options.seed)
     partitions, segment_bytes = 3, retention_mb * MIB // 4
     config = {"retention.bytes": retention_mb * MIB, "segment.bytes": segment_bytes, "file.delete.delay.ms": DELETE_DELAY_MS}
     limit = partitions * (retention_mb * MIB + 4 * segment_bytes) + SETTLE_S * mb_per_second * MIB
@@ -113,15 +142,13 @@ def run(directory: Path, nodes: int, seconds: int, mb_per_second: int, retention
         thread.start()
         start = time.monotonic()
         next_kill, next_report, kills, started = start + kill_every_s, start, 0, start
-        largest = 0
-        memory: list[int] = []
+        samples: list[Sample] = []
         while time.monotonic() < start + seconds:
             sizes = [disk_bytes(node, TOPIC) for node in cluster.nodes.values()]
-            largest = max(largest, *sizes)
             if max(sizes) > limit + (JOURNAL_BYTES if time.monotonic() < started + RECOVERY_S else 0):
                 problems.append(f"after {time.monotonic() - start:.0f} s: {max(sizes) / MIB:.0f} MiB on disk, the limit is {limit / MIB:.0f}")
             used = [memory_bytes(node) for node in cluster.nodes.values()]
-            memory.append(max(used))
+            samples.append(Sample(time.monotonic() - start, sizes, used))
             if time.monotonic() >= next_report:
                 next_report += 20
                 each = ", ".join(f"{size / MIB:.0f}" for size in used)
@@ -131,7 +158,7 @@ def run(directory: Path, nodes: int, seconds: int, mb_per_second: int, retention
             if time.monotonic() >= next_kill:
                 next_kill += kill_every_s
                 kills += 1
-                victim = rng.choice(list(cluster.nodes.values()))
+                victim = rng.choice(list(cluster.nodes.values())[nodes > 1 :])
                 victim.kill()
                 victim.start()
                 victim.wait_ready()
@@ -140,6 +167,9 @@ def run(directory: Path, nodes: int, seconds: int, mb_per_second: int, retention
         load.stop.set()
         thread.join()
         wait_until("all nodes", lambda: all(node.running for node in cluster.nodes.values()))
+        if options.plot:
+            draw(samples, limit, options.plot)
+        largest, memory = max(max(sample.disk) for sample in samples), [max(sample.memory) for sample in samples]
         problems += [f"not acknowledged: {error}" for error in load.errors[:5]] + wrong_records(load) + cluster.surprises() + growth(memory)
         print(f"{kills} kills; at most {largest / MIB:.0f} MiB on disk, the limit is {limit / MIB:.0f} MiB")
     for problem in problems:
@@ -155,9 +185,10 @@ def main() -> int:
     parser.add_argument("--retention", type=int, default=8, help="retention.bytes in MiB")
     parser.add_argument("--kill-every", type=int, default=30, help="seconds")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--plot", type=Path, help="PNG file for disk use and memory over time")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="chronik-retention-") as directory:
-        found = run(Path(directory), options.nodes, options.seconds, options.rate, options.retention, options.kill_every, options.seed)
+        found = run(Path(directory), options)
     return int(found > 0)
 
 
