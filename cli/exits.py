@@ -146,8 +146,11 @@ def explain(error: BaseException) -> StartError | None:
             case OSError(errno=errno.EADDRINUSE):
                 text = leaf.strerror or "A port is already in use"
                 return StartError(Exit.PORT_IN_USE, text if "--" in text else f"{text}; stop the process that uses it or choose another port")
-            case OSError(errno=errno.ENOSPC):
+            case OSError(errno=errno.ENOSPC | errno.EDQUOT):
                 return StartError(Exit.DISK, f"{leaf.filename or 'The data directory'}: the disk is full; free at least 256 MiB, then start again")
+            case OSError(errno=errno.EROFS):
+                text = f"{leaf.filename or 'The data directory'}: the file system is read-only, which Linux does after disk errors"
+                return StartError(Exit.DISK, f"{text}; check the disk and the system log, mount it for writing, then start again")
             case OSError(errno=number) if number in UNREADABLE:
                 text = f"{leaf.filename or 'a file'}: the disk cannot read it: {leaf.strerror}; check the disk and the system log, then start again"
                 return StartError(Exit.DISK, f"{text}. If the file is lost, treat this node as one whose disk is lost")

@@ -1,6 +1,7 @@
 """The command line: commands, exit codes, one-line errors."""
 
 import asyncio
+import errno
 import os
 import re
 import shlex
@@ -178,6 +179,8 @@ def test_known_errors_in_exception_groups_are_explained():
     assert str(explain(OSError(28, "x", "/data/journal"))) == "/data/journal: the disk is full; free at least 256 MiB, then start again"
     unreadable = explain(OSError(5, "Input/output error", "/d/journal/journal_1"))
     assert unreadable.code == Exit.DISK and "/d/journal/journal_1" in str(unreadable)
+    assert "/d/wal: the file system is read-only" in str(explain(OSError(errno.EROFS, "x", "/d/wal")))
+    assert explain(OSError(errno.EDQUOT, "x")).code == Exit.DISK
     assert explain(PermissionError(13, "x", "/f")).code == Exit.DATA_DIRECTORY
     assert explain(InvariantError("x")) is None
     assert explain(ValueError("x")) is None
