@@ -151,6 +151,11 @@ class MetadataImage:
             return None
         return replica_of(node_id, max(broker.generation, self.replica_generations.get((group, node_id), 0)))
 
+    def holders(self, group: GroupId) -> frozenset[int]:
+        """Return the brokers whose replica of a partition is in use, or would be again if its reassignment were cancelled or changed."""
+        partition = self.partition_by_id(group)
+        return frozenset(() if partition is None else self.brokers.keys() & {*partition.replicas, *partition.leaving})
+
     def stored_replica(self, node_id: int, group: GroupId) -> int | None:
         """Like `replica_id`, but of the replica on the broker's disk: one that was moved away keeps its id until the broker has deleted it."""
         return self.removals.get((group, node_id)) or self.replica_id(node_id, group)

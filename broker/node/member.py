@@ -116,8 +116,8 @@ class Member:
         self._lag_warnings = LagWarnings(self.driver)
         self.attention = Attention(self.driver, base.image, self._is_at_rest)
         self.copying = Copying(self.driver)
-        self._agreement = Agreement(self.driver, base.links, base.tasks)
-        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, base.start_helper)
+        self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
+        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
         self.consumer_lag, self.lags, self.tracing = self._observers(base)
         self.scrubbing = _scrubbing(base)
         self._next_producer_sweep_ms = 0
@@ -202,6 +202,9 @@ class Member:
 
     def _scrub(self, _now_ms: int) -> None:
         self.scrubbing.run(self.replicas.by_id)
+
+    def _holders(self, group: GroupId) -> frozenset[int]:
+        return self._base.image().holders(group)
 
     def _compact(self, now_ms: int) -> None:
         self.cleaning.run(now_ms, self.replicas.by_id)

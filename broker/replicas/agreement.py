@@ -7,12 +7,15 @@ value for ever.
 The leader asks the other replicas for their `rewritten_offset` after it has read its own. A replica that starts again meanwhile gets its entries from
 this leader, which has none of the old values. The result is valid only if leader and members are still the same. It remains true for ever, so it is
 kept in memory only, and may arrive late or twice.
+
+A replica that a reassignment has removed from the group returns with its old log if the reassignment is cancelled. It would miss the tombstones of
+the time between, so nothing is agreed until the reassignment has ended.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
@@ -35,9 +38,11 @@ class Agreement:
     """One per node. `removable`: offset of each partition below which no replica has superseded values. `_waiting`: partitions to look at
     in this round."""
 
-    __slots__ = ("_busy", "_driver", "_links", "_next_ms", "_tasks", "_waiting", "removable")
+    __slots__ = ("_busy", "_driver", "_holders", "_links", "_next_ms", "_tasks", "_waiting", "removable")
 
-    def __init__(self, driver: Driver, links: Links, tasks: Tasks) -> None:
+    def __init__(self, driver: Driver, links: Links, tasks: Tasks, holders: Callable[[GroupId], frozenset[int]]) -> None:
+        """`holders`: see `MetadataImage.holders`."""
+        self._holders = holders
         self._driver = driver
         self._links = links
         self._tasks = tasks
@@ -66,8 +71,11 @@ class Agreement:
 
     async def _ask(self, group: RaftGroup) -> None:
         term, members, lowest = group.term, group.core.membership.members, group.log.rewritten_offset
-        others = sorted({node_of(replica) for replica in members} - {node_of(group.core.replica)})
+        nodes = {node_of(replica) for replica in members}
+        others = sorted(nodes - {node_of(group.core.replica)})
         try:
+            if not self._holders(group.group_id) <= nodes:
+                return
             for node in others:
                 lowest = min(lowest, await self._exchange(node, group.group_id))
             if group.term != term or not group.lease_valid() or group.core.membership.members != members:

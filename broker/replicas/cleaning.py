@@ -37,6 +37,7 @@ class Cleaning:
         "_best",
         "_clock",
         "_ends",
+        "_holders",
         "_next_ms",
         "_removable",
         "_retry_ms",
@@ -54,10 +55,12 @@ class Cleaning:
         wall_time_ms: Callable[[], int],
         settings: Mapping[str, object],
         removable: Mapping[GroupId, int],
+        holders: Callable[[GroupId], frozenset[int]],
         start_helper: Callable[[], Channel] | None = None,
     ) -> None:
         """`settings`: current broker settings. `removable`: offset of each partition below which tombstones may go, because no
-        replica needs them (`broker.replicas.agreement`). `start_helper`: see `LogCleaner`."""
+        replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`."""
+        self._holders = holders
         self._removable = removable
         self._start_helper = start_helper
         self._clock = clock
@@ -110,7 +113,8 @@ class Cleaning:
         bytes_per_second = max(rate, RATE_MIN) if isinstance(rate, float) and 0 < rate < RATE_MAX else 0.0
         limits = Limits(int_setting(self._settings, "log.cleaner.dedupe.buffer.size"), bytes_per_second, self._removable.get(partition.group_id, 0))
         size_before = partition.group.log.size_bytes
-        cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper)
+        shared = len(self._holders(partition.group_id)) > 1
+        cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)
         self._running = True
         cleaner.start(partial(self._done, partition, size_before, self._clock.now_ms()))
 

@@ -69,6 +69,7 @@ class LogCleaner:
         "_groups",
         "_job",
         "_name",
+        "_now_ms",
         "_partition",
         "_segments",
         "_start_offset",
@@ -77,9 +78,10 @@ class LogCleaner:
     )
 
     def __init__(
-        self, partition: Partition, scope: Scope, now_ms: int, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None
+        self, partition: Partition, scope: Scope, now_ms: int, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None, shared: bool
     ) -> None:
-        """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible."""
+        """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible. `shared`: other brokers have a
+        replica, even if it is no member of the group now."""
         segments = partition.group.log.segments()
         self._segments: Sequence[SegmentSummary] = segments[: scope.segments]
         self._stop_index = segments[scope.segments].first_index
@@ -90,7 +92,8 @@ class LogCleaner:
         self._groups: list[tuple[int, int, bool]] = []
         self._job: RewriteJob | None = None
         self._start_offset = self._end_offset = scope.start_offset
-        self._alone = self._is_alone()
+        self._now_ms = now_ms
+        self._alone = not shared and self._is_alone()
         plan = self._plan(limits, now_ms)
         self._work: Work
         if start_helper is not None and sum(segment.size_bytes for segment in self._segments) >= HELPER_BYTES:
@@ -152,7 +155,7 @@ class LogCleaner:
         self._end_offset = end_offset = self._work.scanned()
         stops = [*(segment.first_index for segment in self._segments[1:]), self._stop_index]
         at = 0
-        for count in groups_of(self._segments, end_offset, self._partition.config):
+        for count in groups_of(self._segments, end_offset, self._partition.config, self._now_ms):
             last = at + count - 1
             self._groups.append((self._segments[at].first_index, stops[last], self._segments[last].end_offset <= end_offset))
             at += count

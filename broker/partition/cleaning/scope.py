@@ -81,18 +81,29 @@ def removable_below(segments: Sequence[Segment], config: TopicConfig, now_ms: in
     return offset
 
 
-def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig) -> list[int]:
+def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig, now_ms: int) -> list[int]:
     """Return how many of the `segments` are written together, one number for each new segment: as many as fit segment.bytes. Only those with records
-    below `covered`; the last of them may have others, too, and is written by itself."""
+    below `covered`; the last of them may have others, too, and is written by itself.
+
+    A new segment counts as compacted when its newest part was. So only segments of the same period are combined: otherwise each pass would make the
+    tombstones of a small log young again, and they would never go.
+    """
     found: list[int] = []
-    size = 0
+    size = period = 0
     for segment in segments:
         if segment.first_offset >= covered:
             break
-        if found and size + segment.size_bytes <= config.segment_bytes and segment.end_offset <= covered:
+        before, period = period, _period(segment, config.delete_retention_ms, now_ms)
+        if found and period == before and size + segment.size_bytes <= config.segment_bytes and segment.end_offset <= covered:
             found[-1] += 1
             size += segment.size_bytes
         else:
             found.append(1)
             size = segment.size_bytes
     return found
+
+
+def _period(segment: Segment, length_ms: int, now_ms: int) -> int:
+    """Number of the period in which the segment was first compacted; -1 for all segments that are older than a period."""
+    compacted_ms = segment.rewritten_ms if 0 <= segment.rewritten_ms < now_ms else now_ms
+    return -1 if now_ms - compacted_ms >= length_ms else compacted_ms // length_ms

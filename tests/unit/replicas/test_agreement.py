@@ -34,7 +34,7 @@ class Replicas:
                 group_id=GROUP, name="topic-0", log=log, core=core, term=5, serving=node == 1, lease_valid=lambda: True
             )
             tasks = SimpleNamespace(spawn=lambda work: self.tasks.append(asyncio.ensure_future(work)))
-            self.nodes[node] = Agreement(SimpleNamespace(groups={GROUP: self.groups[node]}), self, tasks)  # type: ignore[arg-type]
+            self.nodes[node] = Agreement(SimpleNamespace(groups={GROUP: self.groups[node]}), self, tasks, lambda _: members)  # type: ignore[arg-type]
 
     async def call(self, node: int, method: str, payload: bytes, timeout_ms: int) -> bytes:
         self.asked += 1
@@ -76,6 +76,14 @@ async def test_without_a_response_nothing_changes_until_the_next_round() -> None
     replicas.lost = {3}
     assert await replicas.round() == [0, 0, 0]
     replicas.lost = set()
+    assert await replicas.round() == [30, 30, 30]
+
+
+async def test_nothing_is_agreed_while_a_removed_replica_may_return() -> None:
+    replicas = Replicas(50, 40, 30)
+    replicas.groups[1].core.membership.members -= {3}
+    assert await replicas.round() == [0, 0, 0]
+    replicas.groups[1].core.membership.members |= {3}
     assert await replicas.round() == [30, 30, 30]
 
 

@@ -22,7 +22,7 @@ class Node:
         self.others: dict[int, Node] = {}
         self.groups: dict[GroupId, Any] = {}
         self.running: list[Coroutine[Any, Any, None]] = []
-        self.agreement = Agreement(SimpleNamespace(groups=self.groups), self, SimpleNamespace(spawn=self.running.append))  # type: ignore[arg-type]
+        self.agreement = Agreement(SimpleNamespace(groups=self.groups), self, SimpleNamespace(spawn=self.running.append), lambda _: frozenset())  # type: ignore[arg-type]
         self.partitions: dict[GroupId, Any] = {}
         self.now = 0
 

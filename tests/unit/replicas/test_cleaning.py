@@ -98,7 +98,8 @@ class Node(Replica):
         self.timers = ManualClock()
         self.removable: dict[GroupId, int] = {}
         start = None if self.start_helper is None else lambda: type(self).start_helper(self.fs, f"{directory}/{WORK_DIRECTORY}")  # type: ignore[misc]
-        self.cleaning = Cleaning(self.timers, lambda: self.wall_ms, self.settings, self.removable, start)
+        self.holders = frozenset(voters)
+        self.cleaning = Cleaning(self.timers, lambda: self.wall_ms, self.settings, self.removable, lambda _: self.holders, start)
         log.advance_commit(log.last_index)
         self.commit()
         self.lead(term=log.last_term + 1)
@@ -260,6 +261,22 @@ def test_tombstones_go_when_nobody_can_miss_them(voters: tuple[int, ...], remova
         node.roll()
         node.clean()
     assert ((62, b"b", None) in node.contents()) == kept
+
+
+@pytest.mark.parametrize("holders", [(1,), (1, 2)], ids=["one replica", "a removed replica may return"])
+def test_tombstone_in_a_log_that_is_compacted_often(holders: tuple[int, ...]) -> None:
+    node = filled(delete_retention_ms=DAY_MS, min_cleanable_ratio=0.0)
+    node.holders = frozenset(holders)
+    node.produce((b"b", None))
+    kept = []
+    for _ in range(9):
+        node.produce((b"other", b"v"))
+        node.roll()
+        node.clean()
+        kept.append((62, b"b", None) in node.contents())
+        node.wall_ms += DAY_MS // 4
+    assert all(kept[:4]) and kept[-1] == (len(holders) > 1)
+    assert len(node.group.log.sealed_segments()) <= 3
 
 
 def test_settings_decide_when_a_log_is_compacted() -> None:
