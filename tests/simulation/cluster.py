@@ -8,22 +8,27 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 from crc32c import crc32c
 
+from broker.partition.config import TopicConfig
+from broker.partition.context import PartitionContext
 from raft.core.core import Role
 from raft.core.message import Message
 from raft.core.replica_id import node_of, replica_of
 from tests.simulation.calls import Calls
+from tests.simulation.cleaning.workload import CLEANING, KeyValues
 from tests.simulation.coordinating import COORDINATORS, Coordinating
 from tests.simulation.faults import Faults
-from tests.simulation.invariants import Broken, Invariants
+from tests.simulation.invariants import Broken, Fact, Invariants, entries_of, is_same
 from tests.simulation.node import SimNode
 from tests.simulation.scheduler import SECOND_US, Scheduler
 from tests.simulation.whole.cluster import WHOLE, WholeCluster
 from tests.simulation.workload import REPLICATION, Replication, Workload
 from tests.simulation.world import SimNetwork
 from tests.strict import strict_coordinators
+from wal import rewriting
 from wal.entry import META_GROUP, META_TOPIC, Entry, GroupId
 from wal.errors import DamageError, WalError, check
 from wal.segment import SegmentReader, read_entries, read_start_state, segment_name
@@ -31,7 +36,7 @@ from wal.settings import BLOCK_BYTES
 
 HEAL_US = 30 * SECOND_US
 STEP_US = 200_000
-CLIENTS: dict[str, Callable[[Any], Workload]] = {REPLICATION: Replication, COORDINATORS: Coordinating}
+CLIENTS: dict[str, Callable[[Any], Workload]] = {REPLICATION: Replication, COORDINATORS: Coordinating, CLEANING: KeyValues}
 WORKLOADS = (*CLIENTS, WHOLE)
 
 
@@ -65,6 +70,7 @@ class Cluster:
         self.generations: Counter[tuple[int, GroupId]] = Counter()
         self.group_names = {**self.workload.names, META_GROUP: META_TOPIC} if self.has_meta else self.workload.names
         self.wished: dict[GroupId, frozenset[int]] = {group: frozenset(self.first_voters) for group in self.group_names}
+        self.holders = dict(self.wished)  # also the nodes that were assigned earlier: they keep their logs
         self.network = SimNetwork(self.scheduler, self.counts)
         self.calls = Calls(self)
         self.invariants = Invariants(self)
@@ -76,7 +82,12 @@ class Cluster:
         self.promise_traps: list[Callable[[SimNode], bool]] = []  # faults that wait for a response of a coordinator
         self.votes_given: defaultdict[tuple[GroupId, int], list[Message]] = defaultdict(list)  # by (group, candidate)
         self.pace_us = 20_000  # longest pause of a writer between two batches
+        self.configs: dict[GroupId, TopicConfig] = {}  # of the topics that have their own settings
+        self.adapt_context: Callable[[SimNode, PartitionContext], PartitionContext] = lambda node, context: context
         self.workload.open()
+
+    def is_compacted(self, group: GroupId) -> bool:
+        return group in self.configs and self.configs[group].compacted
 
     def live_nodes(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.up and not node.clock.stopped]
@@ -194,7 +205,8 @@ def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0)
     disabled = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        with strict_coordinators():
+        step_bytes = BLOCK_BYTES if workload == CLEANING else rewriting.STEP_BYTES  # so that a tiny segment takes several steps
+        with strict_coordinators(), patch.object(rewriting, "STEP_BYTES", step_bytes):
             if workload != WHOLE:
                 return _run(Cluster(seed, workload), fault_seconds)
             cluster = WholeCluster(seed)
@@ -297,22 +309,12 @@ def check_at_rest(cluster: Cluster) -> None:
             group: Any = node.groups[group_id_]
             state = group.log.capture_state()
             check(state is not None and state.index == group.applied_index, f"{name}: nothing to capture")
-            check_log(group, known)
+            check_log(group, known, cluster.is_compacted(group_id_))
     cluster.workload.check_final()
 
 
-def check_log(group: Any, known: list[tuple[int, int, int]]) -> None:
-    """Log matching (Raft 5.3) over a whole log, read from disk where it is no longer in memory."""
-    index = group.log.first_index
-    while index <= group.log.last_index:
-        entries = group.log.memory_slice(index, 64 << 10)
-        if entries is None:
-            job = group.log.read_job(index, 64 << 10)
-            job.run()
-            entries = job.entries
-        if not entries:
-            raise Broken(f"LogMatching: {group.name} index {index} cannot be read")
-        for entry in entries:
-            if entry.index != index or (entry.term, crc32c(entry.payload()), entry.base_offset) != known[index - 1]:
-                raise Broken(f"LogMatching: {group.name} holds {entry!r} at index {index}, committed was {known[index - 1]}")
-            index += 1
+def check_log(group: Any, known: list[Fact], compacted: bool) -> None:
+    """Log matching (Raft 5.3) over a whole log."""
+    for index, entry in enumerate(entries_of(group), group.log.first_index):
+        if entry.index != index or not is_same((entry.term, crc32c(entry.payload()), entry.base_offset), known[index - 1], compacted):
+            raise Broken(f"LogMatching: {group.name} holds {entry!r} at index {index}, committed was {known[index - 1]}")

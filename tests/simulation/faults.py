@@ -64,6 +64,8 @@ class Faults:
             kinds[self.move_replica] = 4
         if cluster.victim:
             kinds |= {self.flip_bits: 4, self.damage_after_recovery: 3}
+        if cluster.configs:
+            kinds |= {self.follower_away: 5, self.cancelled_move: 0 if cluster.victim else 5}
         if cluster.workload.coordinators:
             kinds |= {
                 self.crash_coordinator: 3,
@@ -329,6 +331,20 @@ class Faults:
         group = self.random.choice(list(self.cluster.topics))
         count = self.random.choice((3, 4) if self.cluster.victim else (2, 3, 3, 4))
         self.cluster.wished[group] = frozenset(self.random.sample(self.cluster.node_ids, count))
+        self.cluster.holders[group] |= self.cluster.wished[group]
+
+    def cancelled_move(self) -> None:
+        """Replicas leave their group, and return later with their old logs."""
+        group, wished = self.random.choice(list(self.cluster.topics)), self.cluster.wished
+        before = wished[group]
+        wished[group] = frozenset(self.random.sample(sorted(before), min(len(before), self.random.choice((1, 2, 2)))))
+        self._later(SECOND_US, 4 * SECOND_US, lambda: wished.update({group: before}) if self.active else None)
+
+    def follower_away(self) -> None:
+        """The others go on at once, and compact or delete what this node will need."""
+        group = self.random.choice(list(self.cluster.topics))
+        if followers := [node for node in self.cluster.live_nodes() if not node.groups[group].serving]:
+            self._crash(self.random.choice(followers), down_us=5 * SECOND_US)
 
     # Coordinators
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -24,6 +24,26 @@ Fact = tuple[int, int, int]
 
 class Broken(AssertionError):
     """An invariant is broken. The text names it."""
+
+
+def entries_of(group: Any) -> Iterator[Entry]:
+    """The whole log of a replica, read from disk where it is no longer in memory."""
+    index = group.log.first_index
+    while index <= group.log.last_index:
+        entries = group.log.memory_slice(index, 64 << 10)
+        if entries is None:
+            job = group.log.read_job(index, 64 << 10)
+            job.run()
+            entries = job.entries
+        if not entries:
+            raise Broken(f"LogMatching: {group.name} index {index} cannot be read")
+        yield from entries
+        index += len(entries)
+
+
+def is_same(found: Fact, known: Fact, compacted: bool) -> bool:
+    """Compaction changes payloads; `tests.simulation.cleaning.ledger` checks those."""
+    return found[::2] == known[::2] if compacted else found == known
 
 
 class Invariant:
@@ -134,7 +154,9 @@ class CommittedNeverChanges(Invariant):
         fact = (entry.term, entry.payload_crc, entry.base_offset)
         if entry.index <= len(known):
             if known[entry.index - 1] != fact:
-                self.fail(group, f"index {entry.index} was committed as {known[entry.index - 1]}, node {node.id} has {fact}")
+                if not is_same(fact, known[entry.index - 1], self.cluster.is_compacted(group.group_id)):
+                    self.fail(group, f"index {entry.index} was committed as {known[entry.index - 1]}, node {node.id} has {fact}")
+                self.cluster.counts["compacted_entries_received"] += 1
         elif entry.index == len(known) + 1:
             self.cluster.invariants.durability.newly_committed(group, entry)
             known.append(fact)

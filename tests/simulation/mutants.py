@@ -16,9 +16,7 @@ from typing import Any
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.appending import Appender
-from broker.partition.partition import Partition
 from broker.partition.producers import ProducerTable
-from broker.partition.transactions import TransactionIndex
 from broker.version import running
 from raft.core import election, follower, leader
 from raft.core.core import RaftCore
@@ -27,6 +25,8 @@ from raft.core.progress import Progress
 from raft.core.state import LEADER, CoreState
 from raft.group import RaftGroup
 from raft.receiving import Receiving
+from tests.simulation.cleaning.mutants import CLEANING_MUTANTS, start_installed_without_state
+from tests.simulation.cleaning.workload import CLEANING
 from tests.simulation.cluster import run_seed
 from tests.simulation.coordinating import COORDINATORS
 from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
@@ -311,17 +311,6 @@ def _copied_entries_keep_their_generation() -> list[Patch]:
     return [(DurableLog, "_move", moved), (DurableLog, "prune", lambda log: None if moving else prune(log))]
 
 
-def _start_installed_without_state() -> list[Patch]:
-    """The log begins at the right place, but the producers of the records before it are unknown."""
-    original = Partition.install
-
-    def install(partition: Partition, index: int, data: bytes) -> None:
-        original(partition, index, data)
-        partition.producers.restore({}, TransactionIndex())
-
-    return [(Partition, "install", install)]
-
-
 def _installed_state_lost_by_a_crash() -> list[Patch]:
     return [(GroupLog, "_flush_with_snapshot", lambda log, start: None)]
 
@@ -365,12 +354,14 @@ MUTANTS: dict[str, Callable[[], list[Patch]]] = {
     "journal files used again without a checkpoint": _journal_reused_before_the_checkpoint,
     "a deposed leader serves until the next turn": _deposed_leader_serves_until_the_next_turn,
     "copied entries keep their generation": _copied_entries_keep_their_generation,
-    "a log start is installed without its state": _start_installed_without_state,
+    "a log start is installed without its state": start_installed_without_state,
     "an installed state is lost by a crash": _installed_state_lost_by_a_crash,
     "a log begins after records that exist": _start_of_a_later_segment_sent,
     **COORDINATOR_MUTANTS,
     **NODE_MUTANTS,
+    **CLEANING_MUTANTS,
 }
+WORKLOAD_OF = dict.fromkeys(COORDINATOR_MUTANTS, COORDINATORS) | dict.fromkeys(NODE_MUTANTS, WHOLE) | dict.fromkeys(CLEANING_MUTANTS, CLEANING)
 
 
 @contextmanager
@@ -395,7 +386,7 @@ def mutated(name: str) -> Iterator[None]:
 def hunt(job: tuple[str, int]) -> tuple[str, int, str]:
     """(name, seeds until killed or -1, what killed it)."""
     name, seeds = job
-    workload = COORDINATORS if name in COORDINATOR_MUTANTS else WHOLE if name in NODE_MUTANTS else REPLICATION
+    workload = WORKLOAD_OF.get(name, REPLICATION)
     with mutated(name):
         for seed in range(seeds):
             try:
@@ -409,13 +400,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seeds", type=int, default=200)
     parser.add_argument("--only", default="")
+    parser.add_argument("--processes", type=int, default=2)
     options = parser.parse_args()
     if running() == "compiled":
         parser.error("mutants replace functions, which compiled code does not notice; run with CHRONIK_COMPILED=0")
     names = [name for name in MUTANTS if options.only in name]
     survived = 0
     print(f"{'mutant':62} {'seeds':>5}  killed by")
-    with multiprocessing.Pool(2) as pool:
+    with multiprocessing.Pool(options.processes) as pool:
         for name, seeds, text in pool.imap_unordered(hunt, [(name, options.seeds) for name in names], chunksize=1):
             print(f"{name:62} {seeds:5}  {text}", flush=True)
             survived += seeds < 0

@@ -110,7 +110,7 @@ class SimNode:
         slow_us = self.disk.slow_us
         self.disk = SimDisk(cluster.scheduler, self.clock, self.files, cluster.counts)
         self.disk.slow_us = slow_us
-        self.store = WalStore.open(self.files, "data", self.settings, describe=newest_timestamp)
+        self.store = WalStore.open(self.files, "data", self.settings, newest_timestamp, self.wall_time_ms)
         self.producers_wait = False
         port = watched_port(self, Port(cluster.network, self.id))
         world = World(self.clock, self.disk, port, Random(self.random.getrandbits(32)))
@@ -169,8 +169,8 @@ class SimNode:
         cluster = self.cluster
         if group_log.quarantined:
             cluster.counts["recovered_damaged"] += 1
-        partition = Partition(cluster.topics[group_id], group_log.partition, group_id[:16], self._context())
-        partition.configure(TopicConfig(segment_bytes=SEGMENT_BYTES))
+        partition = Partition(cluster.topics[group_id], group_log.partition, group_id[:16], cluster.adapt_context(self, self._context()))
+        partition.configure(cluster.configs.get(group_id, TopicConfig(segment_bytes=SEGMENT_BYTES)))
         group = self.driver.open_group(group_log, partition, replica, self)
         partition.attach(group)
         self.partitions[group_id], self.groups[group_id] = partition, group
@@ -181,7 +181,7 @@ class SimNode:
 
         def captured() -> AppliedState | None:
             state: AppliedState | None = capture()
-            if state is not None:
+            if state is not None and not self.cluster.is_compacted(group.group_id):  # else it depends on what was left of the entries
                 self.cluster.invariants.states.see(group, state)
             return state
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
+from broker.partition.partition import Partition
 from broker.records.builder import build_batch
 from broker.records.reader import Record, read_batches
 from tests.simulation.invariants import Broken, Invariant
@@ -187,6 +188,8 @@ class History:
 class Writer:
     """One idempotent producer for one partition, with one batch at a time. `paused`: finish the current batch, then stop sending."""
 
+    paddings = (0, 10, 200, 900)
+
     def __init__(self, cluster: Cluster, group_id: GroupId, number: int) -> None:
         self.cluster, self.group_id, self.number = cluster, group_id, number
         self.history = cluster.workload.histories[group_id]
@@ -208,18 +211,27 @@ class Writer:
         random = self.cluster.random
         self.values = []
         for _ in range(random.choice((1, 1, 2, 5))):
-            padding = b"x" * random.choice((0, 10, 200, 900))
+            padding = b"x" * random.choice(self.paddings)
             self.values.append(b"%d:%d:%s" % (self.number, self.sent, padding))
             self.sent += 1
         self.history.sent.update(self.values)
-        now = WALL_MS + self.cluster.scheduler.now_us // 1000
-        records = [Record(0, now, None, value) for value in self.values]
-        self.batch = bytes(build_batch(records, producer=(self.producer_id, 0, self.sequence)))
+        self.batch = self.build(WALL_MS + self.cluster.scheduler.now_us // 1000)
         self.send()
+
+    def build(self, now_ms: int) -> bytes:
+        return bytes(build_batch([Record(0, now_ms, None, value) for value in self.values], producer=(self.producer_id, 0, self.sequence)))
+
+    def request(self) -> Callable[[Partition, Callable[[AppendResult], None]], None]:
+        """The current request. It may arrive when the writer is at a later one."""
+        batch = self.batch
+        return lambda partition, done: partition.append(memoryview(bytearray(batch)), -1, done)
+
+    def pause_us(self) -> int:
+        return self.cluster.random.randrange(100, self.cluster.pace_us)
 
     def send(self) -> None:
         self.attempt += 1
-        attempt, values, batch = self.attempt, self.values, self.batch
+        attempt, values, request = self.attempt, self.values, self.request()
         node = self.cluster.nodes[self.target]
         self.cluster.scheduler.at(self.cluster.random.choice(TIMEOUTS_US), lambda: self.retry(attempt))
         if not node.up:
@@ -229,7 +241,7 @@ class Writer:
 
         def deliver() -> None:
             if node.accepts_producers():
-                partition.append(memoryview(bytearray(batch)), -1, lambda result: self.answered(attempt, values, result))
+                request(partition, lambda result: self.answered(attempt, values, result))
 
         self.cluster.scheduler.at(self.cluster.random.randrange(50, 500), lambda: clock.run(deliver))
 
@@ -248,7 +260,7 @@ class Writer:
             self.batches += 1
             self.attempt += 1
             self.sequence += len(values)
-            cluster.scheduler.at(cluster.random.randrange(100, cluster.pace_us), self.next_batch)
+            cluster.scheduler.at(self.pause_us(), self.next_batch)
             return
         cluster.counts[f"error_{result.error.name}"] += 1
         cluster.scheduler.at(RETRY_US, lambda: self.retry(attempt))

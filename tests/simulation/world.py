@@ -103,6 +103,7 @@ class SimDisk:
         self._clock = clock
         self.slow_us = 0  # fault: added to every flush
         self.out: dict[str, Any] = {}  # kind -> running job, which a crash may interrupt
+        self.writing_reads: dict[type, str] = {}  # kinds of the read jobs that also write
 
     def submit_flush(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
         check("flush" not in self.out, "two flushes at a time")
@@ -116,7 +117,7 @@ class SimDisk:
         self._submit("background", job, done, self._scheduler.random.randrange(200, 8000) + self.slow_us // 4)
 
     def submit_read(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
-        self._submit("", job, done, self._scheduler.random.randrange(100, 2000))
+        self._submit(self.writing_reads.get(type(job), ""), job, done, self._scheduler.random.randrange(100, 2000))
 
     def lose_power(self, random: Random, keep: Keep) -> None:
         """The process ends, and any part of what was not fsynced may be lost. Running jobs may have done some of their writes."""

@@ -161,6 +161,10 @@ class WholeCluster:
             producer.stopped = True
         return producers[0].topic_id
 
+    def is_compacted(self, group: GroupId) -> bool:
+        """Whether payloads may change. They do not, because every record has another key."""
+        return False
+
     def partition_count(self, name: str) -> int:
         return len(self.topics[name])
 
