@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -86,10 +87,16 @@ class Context:
         """Number of records, scaled but at least 100."""
         return max(100, int(records * self.scale))
 
+    def check_space(self, size: int) -> None:
+        """Raises WorkloadError unless the disk has room for `size` bytes of records."""
+        needed, free = int(size * 1.15) + (2 << 30), shutil.disk_usage(self.directory).free
+        if free < needed:
+            raise WorkloadError(f"{needed / 1e9:.0f} GB of disk space are needed, {free / 1e9:.0f} GB are free; choose another disk with --dir")
+
     # Topics are not deleted while the system runs: Kafka would remove their files a minute later, during another workload.
 
-    def create_topic(self, partitions: int, replicas: int = 3, settings: Mapping[str, str] | None = None) -> str:
-        """Create a topic and wait for its leaders. For a system with one fixed topic, return that."""
+    def create_topic(self, partitions: int, replicas: int | list[int] = 3, settings: Mapping[str, str] | None = None) -> str:
+        """Create a topic and wait for its leaders. `replicas`: their number, or the brokers. For a system with one fixed topic, return that."""
         if not self.system.can_administer:
             if partitions != self.system.fixed_partitions:
                 raise WorkloadError(f"{self.system.name} has {self.system.fixed_partitions} partitions only")
@@ -102,11 +109,12 @@ class Context:
         return AdminClient({"bootstrap.servers": self.system.bootstrap, "log_level": 0})
 
     def create_topics(
-        self, names: Sequence[str], partitions: int, seconds: float = 180, replicas: int = 3, settings: Mapping[str, str] | None = None
+        self, names: Sequence[str], partitions: int, seconds: float = 180, replicas: int | list[int] = 3, settings: Mapping[str, str] | None = None
     ) -> None:
         """Create topics and wait until all partitions have a leader."""
         admin = self.admin()
-        topics = [NewTopic(name, partitions, replicas, config=dict(settings or {})) for name in names]
+        placed: dict[str, Any] = {"replication_factor": replicas} if isinstance(replicas, int) else {"replica_assignment": [replicas] * partitions}
+        topics = [NewTopic(name, partitions, **placed, config=dict(settings or {})) for name in names]
         step = max(1, REQUEST_PARTITIONS_MAX // partitions)
         for first in range(0, len(topics), step):
             created = admin.create_topics(topics[first : first + step], operation_timeout=seconds - 60, request_timeout=seconds - 30)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
 import psutil
@@ -28,7 +29,7 @@ class Usage:
 
 
 def usage(pids: Iterable[int]) -> Usage:
-    """Resources used by processes; ignores those that have exited."""
+    """Resources used by processes, with the CPU time of children that have ended. Ignores processes that have exited."""
     cpu = rss = 0.0
     read = written = 0
     for pid in pids:
@@ -36,13 +37,23 @@ def usage(pids: Iterable[int]) -> Usage:
             process = psutil.Process(pid)
             times = process.cpu_times()
             counters = process.io_counters()
-            cpu += times.user + times.system
+            cpu += times.user + times.system + times.children_user + times.children_system
             rss = max(rss, process.memory_info().rss / 1e6)
             read += counters.read_bytes
             written += counters.write_bytes
         except psutil.NoSuchProcess:
             continue
     return Usage(cpu, rss, read, written)
+
+
+def total_memory_mb(pids: Iterable[int]) -> float:
+    """Current memory of all these processes and their children."""
+    total = 0
+    for parent in map(psutil.Process, pids):
+        for process in (parent, *parent.children()):
+            with suppress(psutil.NoSuchProcess):
+                total += process.memory_info().rss
+    return total / 1e6
 
 
 @dataclass(frozen=True, slots=True)

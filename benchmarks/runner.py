@@ -107,6 +107,7 @@ class Runner:
                 if free < needed:
                     raise StartError(f"{free / 1e9:.1f} GB of disk space are free, but {needed / 1e9:.1f} are needed; choose another with --dir")
                 self._print(label, "starting …")
+                system.settings = section.settings
                 self._start_system(context)
                 if section.warm:
                     self._print(label, "warming up …")

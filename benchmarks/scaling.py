@@ -1,7 +1,9 @@
 """`python -m benchmarks.scaling`: produce and fetch rates of 1, 2, 4 and 8 brokers, each limited to the same small share of a core.
 
-It shows whether brokers slow each other down, on a machine with fewer cores than brokers. Workers of a node are such brokers (docs/workers.md).
+It shows whether the workers of a node (docs/workers.md) slow each other down, on a machine with fewer cores than workers.
 The partitions have one replica, because one broker cannot hold more. Needs root and control groups with a CPU limit.
+
+A tenth of a core stands for a core that is ten times slower. Heartbeats are as much rarer, so that they take the same part of it as of a whole core.
 """
 
 from __future__ import annotations
@@ -11,24 +13,66 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
-from benchmarks.context import Context, finish_external, kcat, start_external
+import psutil
+
+from benchmarks.context import Context
+from benchmarks.ports import free_base
 from benchmarks.processes import Children
 from benchmarks.results import FOLDER
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
 from benchmarks.systems.processes import ProcessSystem
+from benchmarks.workloads.base import medians, rates
+from broker.config import RaftConfig
 
 CGROUPS = Path("/sys/fs/cgroup")
-PERIOD_US = 20_000
+PERIOD_US = 100_000
 BROKERS = (1, 2, 4, 8)
 PARTITIONS_PER_BROKER = 4
-RECORD_BYTES = 1024
+ROUNDS = 3
+WARM_UP_SECONDS = {"chronik": 0.5, "kafka": 4.0}
+"""For each broker. A JVM has to compile its code."""
 COLOURS = {"chronik": "#1f6f8b", "kafka": "#d9822b"}
+
+
+class Workers(Chronik):
+    """One node with a worker for each broker. Its Raft timers are `slower` times as long as usual."""
+
+    def __init__(self, children: Children, slower: float) -> None:
+        super().__init__(children)
+        self._slower = slower
+
+    def prepare(self) -> None:
+        self.bootstrap = f"127.0.0.1:{self.ports[1][0]}"
+
+    def started_nodes(self) -> Sequence[int]:
+        return [1]
+
+    def environment(self, node: int) -> Mapping[str, str]:
+        usual = RaftConfig()
+        return {
+            **super().environment(node),
+            "CHRONIK_SEED_NODES": "[]",
+            "CLUSTER_WORKERS": str(self.nodes),
+            "CLUSTER_API_PORT": "0",
+            "CHRONIK_WORKERS_FIRST_PORT": str(free_base(range(3 * self.nodes))),
+            "CHRONIK_CLUSTER_RAFT_HEARTBEAT_INTERVAL_MS": str(int(usual.heartbeat_interval_ms * self._slower)),
+            "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": str(int(usual.election_timeout_ms * self._slower)),
+        }
+
+    def pids(self) -> Mapping[int, int]:
+        """Those of the workers. A single one has no supervisor."""
+        workers = [child.pid for pid in super().pids().values() for child in psutil.Process(pid).children()]
+        return dict(enumerate(workers)) or super().pids()
+
+    def stop(self) -> None:
+        if self.pids():
+            self.stop_node(1)  # the workers would survive a kill -9 of their supervisor
+        super().stop()
 
 
 class CpuLimit:
@@ -68,28 +112,16 @@ def limited(system: ProcessSystem, percent: float) -> Iterator[None]:
 
 
 def measure(system: ProcessSystem, children: Children, brokers: int, percent: float, seconds: float, directory: Path | None) -> dict[str, float]:
-    """MB/s of producing for about `seconds`, and of reading the same records."""
+    """MB/s of producing and of fetching for `seconds`; medians of ROUNDS."""
     system.nodes = brokers
     with tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-", dir=directory, ignore_cleanup_errors=True) as name:
         system.start(Path(name))
         context = Context(system, children, Path(name))
-        partitions = PARTITIONS_PER_BROKER * brokers
-        topic = context.create_topic(partitions, replicas=1)
-        job: dict[str, Any] = {"topic": topic, "partitions": partitions, "size": RECORD_BYTES}
-        context.job("produce", records=20_000 * brokers, **job)  # a JVM compiles its code
+        topic = context.create_topic(PARTITIONS_PER_BROKER * brokers, replicas=1)
+        context.job("flood", topic=topic, seconds=WARM_UP_SECONDS[system.name] * brokers)
         with limited(system, percent):
-            trial = context.job("produce", records=5_000 * brokers, **job)
-            records = int(trial.values["records"] / trial.values["seconds"] * seconds)
-            phase = context.job("produce", records=records, **job)
-            total = 25_000 * brokers + records
-            read = finish_external(context, start_external(context, kcat(system.bootstrap, topic, "-c", str(total))))
-        if phase.values["failed"] or sum(output.count(".") for output in read.outputs) < total:
-            raise RuntimeError(f"{system.name} with {brokers} brokers lost records or refused them")
-        return {
-            "produce_mb_per_s": phase.values["bytes"] / phase.values["seconds"] / 1e6,
-            "fetch_mb_per_s": total * RECORD_BYTES / read.seconds / 1e6,
-            "cpu_percent": phase.cost.used.cpu_s / phase.cost.seconds * 100,
-        }
+            phases = [phase for _ in range(ROUNDS) for phase in context.phases("flood", topic=topic, seconds=seconds)]
+    return medians([{f"{phase.name}_{metric}": rates(phase)[metric] for metric in ("mb_per_s", "cpu_percent")} for phase in phases])
 
 
 def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
@@ -100,12 +132,12 @@ def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
     from matplotlib import pyplot
 
     figure, axes = pyplot.subplots(figsize=(6, 4), layout="constrained")
-    counts = sorted({count for rates in found.values() for count in rates})
+    counts = sorted({count for measured in found.values() for count in measured})
     axes.plot(counts, counts, color="#bbbbbb", linestyle=":", label="perfect")
-    for system, rates in found.items():
+    for system, measured in found.items():
         for metric, style in (("produce_mb_per_s", "-"), ("fetch_mb_per_s", "--")):
-            ratios = [rates[count][metric] / rates[counts[0]][metric] for count in rates]
-            axes.plot(list(rates), ratios, style, marker="o", color=COLOURS[system], label=f"{system}, {metric.partition('_')[0]}")
+            ratios = [measured[count][metric] / measured[counts[0]][metric] for count in measured]
+            axes.plot(list(measured), ratios, style, marker="o", color=COLOURS[system], label=f"{system}, {metric.partition('_')[0]}")
     axes.set_xticks(counts)
     axes.set_xlabel("brokers, each with the same small share of a core")
     axes.set_ylabel("rate, compared with one broker")
@@ -116,21 +148,24 @@ def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scaling", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--percent", type=float, default=10.0, help="share of a core for each broker")
-    parser.add_argument("--seconds", type=float, default=15.0, help="duration of each measurement")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
+    parser.add_argument("--usual-heartbeats", action="store_true", help="do not make Chronik's heartbeats rarer")
     parser.add_argument("--systems", default="chronik,kafka")
     parser.add_argument("--dir", type=Path, help="directory for the data; one in memory takes the disk out of the measurement")
     parser.add_argument("--output", type=Path, default=FOLDER / "scaling.json")
     options = parser.parse_args(arguments)
     children = Children()
-    kinds = {"chronik": Chronik, "kafka": Kafka}
+    systems = {"chronik": Workers(children, 1 if options.usual_heartbeats else 100 / options.percent), "kafka": Kafka(children)}
     found: dict[str, dict[int, dict[str, float]]] = {name: {} for name in options.systems.split(",")}
     try:
         for brokers in BROKERS:
-            for name, rates in found.items():
-                rates[brokers] = measure(kinds[name](children), children, brokers, options.percent, options.seconds, options.dir)
-                shown = ", ".join(f"{metric} {value:.1f}" for metric, value in rates[brokers].items())
+            for name, measured in found.items():
+                measured[brokers] = measure(systems[name], children, brokers, options.percent, options.seconds, options.dir)
+                shown = ", ".join(f"{metric} {value:.1f}" for metric, value in measured[brokers].items())
                 print(f"[{time.strftime('%H:%M:%S')}] {name}, {brokers} brokers: {shown}", flush=True)
     finally:
+        for system in systems.values():
+            system.stop()
         children.stop_all()
     options.output.write_text(json.dumps({"percent_of_a_core": options.percent, "rates": found}, indent=1) + "\n")
     draw(found, options.output.with_suffix(".png"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from benchmarks.client import consume, failover, groups, hold, keyed, latency, produce, transactions
+from benchmarks.client import consume, failover, flood, groups, hold, keyed, latency, produce, transactions
 from benchmarks.client.job import Job
 
 KINDS = {
@@ -15,6 +15,8 @@ KINDS = {
     "transactions": transactions.run,
     "hold": hold.run,
     "keyed": keyed.run,
+    "state": keyed.run_state,
+    "flood": flood.run,
     "groups": groups.run_groups,
     "commits": groups.run_commits,
     "rebalance": groups.run_rebalance,

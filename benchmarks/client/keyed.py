@@ -8,13 +8,12 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-
-from confluent_kafka.admin import AdminClient
+from collections.abc import Iterable, Iterator
 
 from benchmarks.client.job import Job
-from benchmarks.client.wire import Connection, greet
+from benchmarks.client.wire import Connection, greet, leaders
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.records.builder import build_batch
+from broker.records.builder import build_batch, seal
 from broker.records.reader import Record
 
 BATCH_RECORDS = 1_000
@@ -34,7 +33,7 @@ def make_batches(keys: int, size: int) -> list[bytes]:
     return found
 
 
-async def _send(connection: Connection, topic: str, partition: int, batches: list[bytes]) -> None:
+async def _send(connection: Connection, topic: str, partition: int, batches: Iterable[bytes]) -> None:
     for batch in batches:
         data = PartitionProduceData(index=partition, records=batch)
         request = ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=[TopicProduceData(name=topic, partition_data=[data])])
@@ -44,11 +43,9 @@ async def _send(connection: Connection, topic: str, partition: int, batches: lis
 
 
 async def _fill(job: Job, batches: list[bytes]) -> None:
-    metadata = AdminClient({"bootstrap.servers": job.bootstrap, "log_level": 0}).list_topics(job.topic, timeout=30)
     source = random.Random(2)
-    for partition, about in sorted(metadata.topics[job.topic].partitions.items()):
-        leader = metadata.brokers[about.leader]
-        connections = [await greet(leader.host or "", leader.port) for _ in range(CONNECTIONS)]
+    for partition, leader in leaders(job.bootstrap, job.topic).items():
+        connections = [await greet(*leader) for _ in range(CONNECTIONS)]
         order = source.choices(batches, k=job.count("records") // BATCH_RECORDS // job.partitions)
         await asyncio.gather(*(_send(connection, job.topic, partition, order[n::CONNECTIONS]) for n, connection in enumerate(connections)))
         for connection in connections:
@@ -62,3 +59,26 @@ def run(job: Job) -> None:
     start = time.perf_counter()
     asyncio.run(_fill(job, batches))
     job.end(seconds=time.perf_counter() - start, records=job.count("records"), bytes=job.count("records") * job.count("size"))
+
+
+def _state(keys: int, size: int, every: int) -> Iterator[bytes]:
+    """Batches with one record for every `every`th key."""
+    now, place = int(time.time() * 1000), b"<batch>"
+    names = [b"%b-%04d" % (place, number) for number in range(0, BATCH_RECORDS, every)]
+    pattern = bytearray(build_batch([Record(0, now, name, bytes(size - len(name))) for name in names]))
+    for number in range(keys // BATCH_RECORDS):
+        batch = pattern.replace(place, b"%07d" % number)
+        seal(batch)
+        yield bytes(batch)
+
+
+def run_state(job: Job) -> None:
+    """Write to partition 0. Job keys: keys, size, every."""
+
+    async def fill() -> None:
+        connection = await greet(*leaders(job.bootstrap, job.topic)[0])
+        await _send(connection, job.topic, 0, _state(job.count("keys"), job.count("size"), job.count("every", 1)))
+
+    job.begin()
+    asyncio.run(fill())
+    job.end()

@@ -9,6 +9,8 @@ import asyncio
 import struct
 from typing import TypeVar
 
+from confluent_kafka.admin import AdminClient
+
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from broker.protocol.message import Message
@@ -16,6 +18,14 @@ from broker.protocol.message import Message
 Response = TypeVar("Response", bound=Message)
 CLIENT_ID = b"benchmark"
 _HEAD = struct.Struct(">ihhih")
+
+
+def frame_of(request: Message, version: int, correlation: int) -> bytes:
+    """The request with its size and header."""
+    flexible = version >= type(request).first_flexible_version
+    body = request.encode(version)
+    size = _HEAD.size - 4 + len(CLIENT_ID) + flexible + len(body)
+    return _HEAD.pack(size, request.api_key, version, correlation, len(CLIENT_ID)) + CLIENT_ID + bytes(flexible) + body
 
 
 class Connection:
@@ -35,11 +45,8 @@ class Connection:
     async def call(self, request: Message, response: type[Response], version: int, seconds: float = 120) -> Response:
         """Send a request and wait for the response. Raises ConnectionError or TimeoutError."""
         flexible = version >= type(request).first_flexible_version
-        body = request.encode(version)
         self._correlation += 1
-        size = _HEAD.size - 4 + len(CLIENT_ID) + flexible + len(body)
-        head = _HEAD.pack(size, request.api_key, version, self._correlation, len(CLIENT_ID)) + CLIENT_ID + bytes(flexible)
-        self._writer.write(head + body)
+        self._writer.write(frame_of(request, version, self._correlation))
         async with asyncio.timeout(seconds):
             size = int.from_bytes(await self._reader.readexactly(4), "big")
             frame = await self._reader.readexactly(size)
@@ -55,6 +62,13 @@ class Connection:
 
 def addresses(bootstrap: str) -> list[tuple[str, int]]:
     return [(host, int(port)) for host, _, port in (address.rpartition(":") for address in bootstrap.split(","))]
+
+
+def leaders(bootstrap: str, topic: str) -> dict[int, tuple[str, int]]:
+    """The address of each partition's leader."""
+    metadata = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0}).list_topics(topic, timeout=30)
+    brokers = {partition: metadata.brokers[about.leader] for partition, about in sorted(metadata.topics[topic].partitions.items())}
+    return {partition: (broker.host or "", broker.port) for partition, broker in brokers.items()}
 
 
 async def greet(host: str, port: int) -> Connection:

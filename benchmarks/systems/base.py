@@ -37,7 +37,8 @@ class System(ABC):
     """Invariant: between `start` and `stop`, clients can connect to `bootstrap`, and `pids` returns the brokers' processes.
 
     `can_administer`: supports topic creation; otherwise it has only `fixed_topic` with `fixed_partitions`. `can_consume`: supports Fetch.
-    `can_restart`: its nodes can be killed and restarted. `warm_up_bytes` are produced before the first measurement.
+    `can_restart`: its nodes can be killed and restarted. `warm_up_bytes` are produced before the first measurement. `settings`: broker
+    settings for the next start.
     """
 
     name: str
@@ -49,6 +50,7 @@ class System(ABC):
     can_restart = True
     fixed_topic = ""
     fixed_partitions = 0
+    settings: Mapping[str, str] = {}
 
     @abstractmethod
     def start(self, directory: Path) -> None:
@@ -65,6 +67,10 @@ class System(ABC):
     def kill_node(self, node: int) -> None:
         """kill -9."""
         raise StartError(f"the nodes of {self.name} cannot be killed")
+
+    def stop_node(self, node: int) -> None:
+        """Shut a node down with SIGTERM."""
+        raise StartError(f"the nodes of {self.name} cannot be stopped")
 
     def restart(self, *nodes: int) -> None:
         """Kill nodes, if they run, and start them again; returns when all brokers are registered."""

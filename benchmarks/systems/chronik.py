@@ -36,6 +36,7 @@ class Chronik(ProcessSystem):
             "CHRONIK_SEED_NODES": json.dumps(seeds),
             "CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR": str(min(3, self.nodes)),
             "PYTHONDONTWRITEBYTECODE": "",  # cache bytecode, as ordinary installations do
+            **{f"CHRONIK_KAFKA__{name.upper().replace('.', '_')}": value for name, value in self.settings.items()},
         }
 
     def about(self) -> dict[str, str]:

@@ -59,6 +59,7 @@ class Kafka(ProcessSystem):
             "offsets.topic.replication.factor": "3",
             "transaction.state.log.replication.factor": "3",
             "transaction.state.log.min.isr": "2",
+            **self.settings,
         }
         return {**found, "log.flush.interval.messages": "1"} if self.flush else found
 

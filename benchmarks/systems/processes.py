@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmarks.ports import free_ports
 from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, System, log_tail
+from benchmarks.systems.base import START_TIMEOUT_SECONDS, StartError, System, log_tail
 
 
 class ProcessSystem(System):
@@ -37,6 +37,10 @@ class ProcessSystem(System):
     def environment(self, node: int) -> Mapping[str, str]:
         return {}
 
+    def started_nodes(self) -> Sequence[int]:
+        """The nodes for which `command` is run."""
+        return list(self.ports)
+
     def node_directory(self, node: int) -> Path:
         return self._directory / f"node-{node}"
 
@@ -49,7 +53,7 @@ class ProcessSystem(System):
             self.node_directory(node).mkdir(parents=True)
         self.prepare()
         begin = time.perf_counter()
-        for node in self.ports:
+        for node in self.started_nodes():
             self._start_node(node)
         self.wait_healthy(check=self._check_running)
         self.start_seconds = time.perf_counter() - begin
@@ -80,6 +84,9 @@ class ProcessSystem(System):
 
     def kill_node(self, node: int) -> None:
         self._children.kill(self._processes[node])
+
+    def stop_node(self, node: int) -> None:
+        self._children.stop(self._processes[node], START_TIMEOUT_SECONDS)
 
     def restart(self, *nodes: int) -> None:
         for node in nodes:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Mapping
+import statistics
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 
@@ -42,6 +43,11 @@ def _machine_lacks(need: str) -> str:
 
 def needs(*names: str) -> frozenset[str]:
     return frozenset(names)
+
+
+def medians(rounds: Sequence[Values]) -> dict[str, float]:
+    """The median of each metric, over the rounds that have it."""
+    return {name: statistics.median(other[name] for other in rounds if name in other) for values in rounds for name in values}
 
 
 def rates(phase: Phase) -> dict[str, float]:

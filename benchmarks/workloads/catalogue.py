@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
-from benchmarks.workloads import cluster, compaction, consume, coordinators, latency, many, produce
+from benchmarks.workloads import cluster, compaction, consume, coordinators, large_logs, latency, many, produce
 from benchmarks.workloads.base import Workload
 
 QUICK_FAILOVERS, FULL_FAILOVERS = 3, 20
@@ -15,13 +16,14 @@ LATENCY_WARM_UP_S = 90.0
 @dataclass(frozen=True, slots=True)
 class Section:
     """`rounds`: maximum number of rounds, 0 for no maximum. `warm`: warm every system up with 1 GB of records, then with 1,000 small requests per
-    second for `warm_requests_s`."""
+    second for `warm_requests_s`. `settings`: broker settings that cannot change while a system runs."""
 
     name: str
     workloads: tuple[Workload, ...]
     rounds: int = 0
     warm: bool = True
     warm_requests_s: float = 5.0
+    settings: Mapping[str, str] = field(default_factory=dict)
 
 
 def quick() -> list[Section]:
@@ -49,6 +51,8 @@ def full() -> list[Section]:
         Section("log size", tuple(cluster.log_sizes()), rounds=1),
         Section("failover", tuple(cluster.failovers(FULL_FAILOVERS)), rounds=1, warm=False),
         Section("compaction", tuple(compaction.workloads()), rounds=1),
+        Section("large logs, opening", (large_logs.OPENING,), rounds=1, warm=False),
+        Section("large logs, retention", (large_logs.RETENTION,), rounds=1, settings=large_logs.RETENTION_SETTINGS),
         Section("coordinators", tuple(coordinators.workloads())),
     ]
 

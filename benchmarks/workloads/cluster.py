@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import statistics
 import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from benchmarks.context import Context, WorkloadError
+from benchmarks.context import Context
 from benchmarks.workloads.base import Values, Workload, needs, timings
 
 SETTLE_SECONDS, IDLE_SECONDS = 8.0, 10.0
@@ -71,10 +70,7 @@ def log_size(context: Context, gigabytes: int) -> Values:
     """CPU time and disk reads per request on a topic with an existing log: 1,000 records/s and a consumer. Medians of several runs."""
     topic = context.create_topic(6)
     size = int(gigabytes * 1e9 * min(1.0, context.scale))
-    needed = int(size * context.system.nodes * 1.15) + (2 << 30)
-    free = shutil.disk_usage(context.directory).free
-    if free < needed:
-        raise WorkloadError(f"{needed / 1e9:.0f} GB of disk space are needed for three replicas of {gigabytes} GB, {free / 1e9:.0f} GB are free")
+    context.check_space(size * context.system.nodes)
     if size:
         context.job("produce", topic=topic, partitions=6, records=size // 10_240, size=10_240)
         time.sleep(SETTLE_SECONDS * min(1.0, context.scale))

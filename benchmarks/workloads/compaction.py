@@ -1,81 +1,107 @@
-"""Compaction: its speed, and producers beside it."""
+"""Compaction: its speed, producers beside it, and readers of a compacted topic."""
 
 from __future__ import annotations
 
-import statistics
 import time
 from collections.abc import Iterator
+from operator import truediv
 
-from benchmarks.context import Context, WorkloadError
+from benchmarks.context import Context, WorkloadError, kcat
+from benchmarks.measure import total_memory_mb
 from benchmarks.systems.base import wait_until
-from benchmarks.workloads.base import Values, Workload, needs
+from benchmarks.workloads.base import Values, Workload, medians, needs
 
 RECORDS, KEYS, RECORD_BYTES = 10_000_000, 100_000, 100
 SEGMENTS = 20
 """Of each log. The last one is not compacted."""
 ROUNDS = 3
-LOG_RECORDS = 10_000_000
-"""Of each log that is compacted beside producers: enough for a pass of more than PRODUCER_SECONDS."""
-PRODUCER_SECONDS = 10.0
+STATE_KEYS = 5_000_000
+PRODUCER_RATE, PRODUCER_SECONDS = 500, 4.0
+"""Shorter than the compaction."""
+
+
+def waiting_for_compaction(records: int) -> dict[str, str]:
+    """Settings of a topic that is not compacted before they change: the new part of a log is never larger than the log."""
+    return {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "1", "segment.bytes": str(max(1 << 20, records * RECORD_BYTES // SEGMENTS))}
 
 
 def fill(context: Context, replicas: int, records: int) -> str:
-    """A topic with these records that is not compacted before its settings say so: the new part of a log is never larger than the log."""
-    segment_bytes = max(1 << 20, records * RECORD_BYTES // SEGMENTS)
-    settings = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "1", "segment.bytes": str(segment_bytes)}
-    topic = context.create_topic(1, replicas, settings)
+    topic = context.create_topic(1, replicas, waiting_for_compaction(records))
     context.job("keyed", topic=topic, partitions=1, records=records, keys=KEYS, size=RECORD_BYTES)
     return topic
+
+
+def compact(context: Context, topic: str) -> float:
+    """Start the compaction of a topic with one replica, and wait for its end. Returns the most memory that it needed, in MB."""
+    pids = context.system.pids().values()
+    memory = [total_memory_mb(pids)]
+    context.configure(topic, min_cleanable_dirty_ratio="0.01")
+
+    def done() -> bool:
+        memory.append(total_memory_mb(pids))
+        return bool(context.system.compactions(topic))
+
+    wait_until(f"the compaction of {topic}", done, 600, 0.2)
+    return max(memory) - memory[0]
 
 
 def speed(context: Context) -> Values:
     """Compact one replica of a topic, which uses one thread. Medians of ROUNDS topics, after a smaller one as warm-up."""
     context.configure("", log_cleaner_backoff_ms="200")
-    seconds, cpu, memory = [], [], []
-    for round_ in range(1 + ROUNDS):
-        records = context.amount(RECORDS if round_ else RECORDS // 5)
-        topic = fill(context, 1, records)
+    compact(context, fill(context, 1, context.amount(RECORDS // 5)))
+    rounds = []
+    for _ in range(ROUNDS):
+        topic = fill(context, 1, context.amount(RECORDS))
         time.sleep(2)
         meter = context.meter()
-        context.configure(topic, min_cleanable_dirty_ratio="0.01")
-        wait_until(f"the compaction of {topic}", lambda topic=topic: bool(context.system.compactions(topic)), 600)  # type: ignore[misc]
+        extra_mb = compact(context, topic)
         cost = meter.read()
         context.note(cost)
-        if round_:
-            seconds.append(context.system.compactions(topic)[0])
-            cpu.append(cost.used.cpu_s)
-            memory.append(cost.used.rss_mb)
-    size = records * RECORD_BYTES
-    median = statistics.median(seconds)
-    return {"seconds": median, "mb_per_s": size / median / 1e6, "cpu_s": statistics.median(cpu), "rss_mb": statistics.median(memory)}
+        rounds.append({"seconds": context.system.compactions(topic)[0], "cpu_s": cost.used.cpu_s, "extra_mb": extra_mb})
+    return medians(rounds)
 
 
 def producers(context: Context) -> Values:
-    """p99 at 1,000 records/s and the highest rate, each while the three nodes compact a log and while they do not. Medians of ROUNDS."""
+    """Latency at PRODUCER_RATE while the three nodes compact a log, and before that. Medians of ROUNDS."""
     context.configure("", log_cleaner_backoff_ms="200")
     target = context.create_topic(6)
-    found: dict[str, list[float]] = {}
 
-    def measure(suffix: str) -> None:
-        timed = context.job("latency", topic=target, partitions=6, rate=1000, seconds=PRODUCER_SECONDS * context.scale)
-        loaded = context.job("produce", topic=target, partitions=6, records=context.amount(600_000), size=1024)
-        for name in ("p50_ms", "p99_ms"):
-            found.setdefault(name + suffix, []).append(timed.values[name])
-        found.setdefault("mb_per_s" + suffix, []).append(loaded.values["bytes"] / loaded.values["seconds"] / 1e6)
+    def measure(suffix: str) -> Values:
+        timed = context.job("latency", topic=target, partitions=6, rate=PRODUCER_RATE, seconds=PRODUCER_SECONDS * context.scale)
+        return {name + suffix: timed.values[name] for name in ("p50_ms", "p99_ms")}
 
+    rounds = []
     for _ in range(ROUNDS):
-        topic = fill(context, 3, context.amount(LOG_RECORDS))
+        topic = fill(context, 3, context.amount(RECORDS))
         time.sleep(2)
-        measure("")
+        rounds.append(measure(""))
         context.configure(topic, min_cleanable_dirty_ratio="0.01")
-        time.sleep(1)
-        measure("_compacting")
-        if context.system.compactions(topic):
-            raise WorkloadError("a compaction ended before the measurement")
+        rounds.append(measure("_compacting"))
+        if len(context.system.compactions(topic)) == 3:
+            raise WorkloadError("all compactions ended before the measurement")
         wait_until(f"the compaction of {topic}", lambda topic=topic: len(context.system.compactions(topic)) == 3, 600)  # type: ignore[misc]
-    return {name: statistics.median(values) for name, values in found.items()}
+    return medians(rounds)
+
+
+def restore(context: Context) -> Values:
+    """Read a state of which every second key was updated and compacted, in turn with an ordinary topic of as many records. Medians of ROUNDS."""
+    context.configure("", log_cleaner_backoff_ms="200")
+    keys = context.amount(STATE_KEYS)
+    state, ordinary = context.create_topic(1, 1, waiting_for_compaction(keys)), context.create_topic(1, 1)
+    for topic, every in ((ordinary, 1), (state, 1), (state, 2)):
+        context.job("state", topic=topic, keys=keys, size=RECORD_BYTES, every=every)
+    compact(context, state)
+
+    def read(topic: str) -> tuple[int, float]:
+        done = context.external(kcat(context.system.bootstrap, topic, "-e", "-X", "fetch.wait.max.ms=10"))
+        return len(done.outputs[0]), done.seconds
+
+    wait_until(f"all passes over {state}", lambda: keys <= read(state)[0] <= keys * (1 + 1 / SEGMENTS), 600, 5)
+    turns = (("records_per_s", state), ("records_per_s_ordinary", ordinary)) * ROUNDS
+    return medians([{name: truediv(*read(topic))} for name, topic in turns])
 
 
 def workloads() -> Iterator[Workload]:
     yield Workload("compaction of 10 M records", speed, needs("administer", "pids"), 1)
     yield Workload("producers beside compaction", producers, needs("administer", "pids"))
+    yield Workload("restore of 5 M compacted keys", restore, needs("administer", "pids", "consume", "kcat"), 1)

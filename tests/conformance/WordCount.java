@@ -1,8 +1,7 @@
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Properties;
-import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.kafka.clients.consumer.ConsumerConfig;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.KafkaStreams;
@@ -11,9 +10,10 @@ import org.apache.kafka.streams.StreamsConfig;
 import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThreadExceptionResponse;
 import org.apache.kafka.streams.kstream.Consumed;
 import org.apache.kafka.streams.kstream.Grouped;
+import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
 
-/** Counts words with exactly_once_v2 until its time is up. Arguments: bootstrap servers, input, output, state directory, seconds. */
+/** Counts words with exactly_once_v2 until its standard input ends. Arguments: bootstrap servers, input, output, state directory. */
 public class WordCount {
     public static void main(String[] arguments) throws Exception {
         Properties settings = new Properties();
@@ -25,23 +25,27 @@ public class WordCount {
         settings.put(StreamsConfig.REPLICATION_FACTOR_CONFIG, 3);
         settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0);
         settings.put(ConsumerConfig.AUTO_OFFSET_RESET_CONFIG, "earliest");
+        settings.put(ConsumerConfig.SESSION_TIMEOUT_MS_CONFIG, 10000);
+        settings.put(StreamsConfig.topicPrefix("segment.ms"), 1000);
+        settings.put(StreamsConfig.topicPrefix("min.cleanable.dirty.ratio"), 0.01);
         StreamsBuilder builder = new StreamsBuilder();
         builder.stream(arguments[1], Consumed.with(Serdes.String(), Serdes.String()))
             .flatMapValues(line -> Arrays.asList(line.toLowerCase().split("\\W+")))
             .groupBy((key, word) -> word, Grouped.with(Serdes.String(), Serdes.String()))
-            .count()
+            .count(Materialized.as("counts"))
             .toStream()
             .mapValues(String::valueOf)
             .to(arguments[2], Produced.with(Serdes.String(), Serdes.String()));
-        CountDownLatch failed = new CountDownLatch(1);
+        AtomicBoolean failed = new AtomicBoolean();
         try (KafkaStreams streams = new KafkaStreams(builder.build(), settings)) {
             streams.setUncaughtExceptionHandler(error -> {
                 error.printStackTrace();
-                failed.countDown();
+                failed.set(true);
                 return StreamThreadExceptionResponse.SHUTDOWN_CLIENT;
             });
             streams.start();
-            boolean bad = failed.await(Long.parseLong(arguments[4]), TimeUnit.SECONDS);
+            System.in.readAllBytes();
+            boolean bad = failed.get();
             streams.close(Duration.ofSeconds(10));
             System.out.println(bad ? "FAILED" : "DONE");
             System.exit(bad ? 1 : 0);

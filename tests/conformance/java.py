@@ -13,14 +13,16 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.chaos.small_logs import read_partition
 from tests.processes import ROOT, ProcessCluster, wait_until
 
 HERE = Path(__file__).parent
 JARS = ROOT / ".venv" / "conformance" / "java" / "kafka-4.3.0"
-JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dlog4j2.level=ERROR")
+JAVA = ("java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dlog4j2.level=ERROR", "-cp", f"{JARS}/*")
 TOOLS = "org.apache.kafka.tools"
 
 
@@ -45,7 +47,7 @@ class Cluster:
 
     def java(self, *arguments: str, text: str = "", seconds: int = 90, status: int | None = 0) -> str:
         """Run a Java class and return its output, both streams. Raises Failed if the exit status is not `status`."""
-        command = ["java", *JVM, "-cp", f"{JARS}/*", *arguments]
+        command = [*JAVA, *arguments]
         try:
             done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=seconds, check=False)
         except subprocess.TimeoutExpired as error:
@@ -261,7 +263,7 @@ def kafka_features(c: Cluster) -> None:
 
 
 def client_compatibility_test(c: Cluster) -> None:
-    """Run it without ACLs, which this broker does not support."""
+    """Run it without ACLs, which are off in this cluster."""
     flags = ["--describe-acls-supported", "False", "--expect-record-too-large-exception", "False", "--num-cluster-nodes", "3"]
     for name in ("offsets-for-times", "cluster-id", "create-topics", "describe-configs", "idempotent-producer"):
         flags += [f"--{name}-supported", "True"]
@@ -269,32 +271,39 @@ def client_compatibility_test(c: Cluster) -> None:
 
 
 def streams_word_count(c: Cluster) -> None:
+    """The second run has no local state: it restores the counts from the compacted changelog, and continues with them."""
+    lines = ["all streams lead to kafka", "hello kafka streams", "join kafka summit"] * 50
+    words = Counter(" ".join(lines).encode().split())
     c.topic("words", 2)
     c.topic("counts", 2)
-    c.tool("ConsoleProducer", "--topic", "words", text="all streams lead to kafka\nhello kafka streams\njoin kafka summit\n" * 50)
-    output = c.java(str(HERE / "WordCount.java"), c.bootstrap, "words", "counts", str(c.folder / "state"), "30", seconds=120)
-    if "DONE" not in output:
-        raise Failed(output[-700:])
-    consumer = f"{TOOLS}.consumer.ConsoleConsumer"
-    command = [
-        "--topic",
-        "counts",
-        "--from-beginning",
-        "--property",
-        "print.key=true",
-        "--isolation-level",
-        "read_committed",
-        "--timeout-ms",
-        "10000",
-    ]
-    counts: dict[str, int] = {}
-    for line in c.tool(consumer, *command, status=None).splitlines():
-        word, _, number = line.partition("\t")
-        if number.isdigit():
-            counts[word] = int(number)
-    expected = {"kafka": 150, "streams": 100, "hello": 50, "summit": 50}
-    if any(counts.get(word) != number for word, number in expected.items()):
-        raise Failed(f"counted {counts}, expected {expected}")
+
+    def records(topic: str) -> list[tuple[bytes | None, bytes | None]]:
+        return [(key, value) for partition in range(2) for _, key, value in read_partition(c.bootstrap, topic, partition)]
+
+    for run in (1, 2):
+        c.tool("ConsoleProducer", "--topic", "words", text="\n".join(lines))
+        expected = {word: b"%d" % (run * count) for word, count in words.items()}
+        arguments = [str(HERE / "WordCount.java"), c.bootstrap, "words", "counts", str(c.folder / f"state-{run}")]
+        with subprocess.Popen([*JAVA, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as streams:
+            wait_until(f"the counts of run {run}", lambda expected=expected: dict(records("counts")) == expected, 240)
+            output = streams.communicate(timeout=60)[0]
+        if "DONE" not in output:
+            raise Failed(output[-700:])
+        wait_until("one record for each word in the changelog", lambda: len(records("word-count-counts-changelog")) == len(words), 120)
+
+
+def schema_registry(c: Cluster) -> None:
+    """As Karapace does: the whole state is in one compacted partition, and a reader is ready when it has read it from offset 0 to the end."""
+    settings = [f"--config={one}" for one in ("cleanup.policy=compact", "segment.ms=1000", "min.cleanable.dirty.ratio=0.01")]
+    c.tool("TopicCommand", "--create", "--topic", "_schemas", "--partitions", "1", "--replication-factor", "3", *settings)
+    changes = [(f"subject-{number % 20}", "null" if number % 7 == 0 else f"schema-{number}") for number in range(500)]
+    reading = ["--property=parse.key=true", "--property=null.marker=null", "--compression-codec=lz4"]
+    c.tool("ConsoleProducer", "--topic", "_schemas", *reading, text="".join(f"{key}\t{value}\n" for key, value in changes))
+    wait_until("the compaction", lambda: len(read_partition(c.bootstrap, "_schemas", 0)) == 20, 120)
+    c.tool("GetOffsetShell", "--topic", "_schemas", must="_schemas:0:500")
+    command = ["--topic=_schemas", "--partition=0", "--offset=0", "--max-messages=20", "--property=print.key=true", "--property=print.offset=true"]
+    newest = "".join(f"Offset:{offset}\t{key}\t{value}\n" for offset, (key, value) in enumerate(changes) if offset >= 480)
+    c.tool(f"{TOOLS}.consumer.ConsoleConsumer", *command, must=newest)
 
 
 def quick_transactions(c: Cluster) -> None:
@@ -331,7 +340,8 @@ CHECKS: dict[str, Callable[[Cluster], None]] = {
     "ClientCompatibilityTest": client_compatibility_test,
     "kafka-transactions": kafka_transactions,
     "quick transactions": quick_transactions,
-    "Kafka Streams word count, exactly_once_v2": streams_word_count,
+    "Kafka Streams word count, exactly_once_v2, across compaction": streams_word_count,
+    "schema registry, across compaction": schema_registry,
 }
 
 

@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
 from kafka import KafkaAdminClient
 from kafka import TopicPartition as Place
 
-from tests.integration.support import QUIET, BackgroundProducer, consume, produce, producer_of, wait_known
+from tests.integration.support import QUIET, BackgroundProducer, consume, disk_bytes, produce, producer_of, wait_known
 from tests.processes import ProcessCluster, wait_until
 
 MIB = 1 << 20
@@ -94,3 +95,40 @@ def test_a_new_replica_of_a_large_partition(cluster: ProcessCluster) -> None:
     written = SIZE_MIB // 16 * 256
     records = consume(cluster, TOPIC, written + len(acked), seconds=300)
     assert records[:written] == [value] * written and sorted(records[written:]) == sorted(acked)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_a_copy_continues_after_kills_of_both_sides(cluster: ProcessCluster) -> None:
+    """The partition has one replica, so that a very large one fits on the disk. At the end only the copy is left, and every record is read."""
+    size = max(SIZE_MIB, 128) * MIB
+    topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    throttled = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
+    topics.create_topics([NewTopic(TOPIC, 2, replica_assignment=[[3], [3]], config=throttled)])[TOPIC].result(30)
+    wait_known(cluster, TOPIC)
+    producer, value = producer_of(cluster), os.urandom(MIB // 2)
+    for _ in range(size // len(value) // 32):
+        produce(producer, TOPIC, [value] * 32)
+    set_rate(cluster, size // 20)
+    start = time.monotonic()
+    with BackgroundProducer(cluster, TOPIC) as load:
+        admin: Any = KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(","))
+        admin.alter_partition_reassignments({Place(TOPIC, 0): [4]})
+        admin.close()
+        for quarters, victim in ((1, cluster.nodes[4]), (2, cluster.nodes[3])):
+            wait_until(f"{quarters} quarters", lambda wanted=quarters * size // 4: disk_bytes(cluster.nodes[4], TOPIC) > wanted, 600)
+            victim.kill()
+            victim.start()
+            victim.wait_ready()
+            wait_until("the copy to continue", lambda: copied(cluster) > 0)
+            assert metric(cluster, "chronik_replica_missing_bytes") < size * (1.1 - quarters / 4), "it does not begin again"
+            load.wait_for_more(100)
+        cluster.wait_leader(TOPIC, 0, 4, 600)
+    print(f"{size // MIB} MiB moved in {time.monotonic() - start:.0f} s, {len(load.acked)} records acknowledged meanwhile")
+    assert load.failed == []
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "reader", "fetch.queue.backoff.ms": 5, **QUIET})
+    consumer.assign([TopicPartition(TOPIC, 0, 0)])
+    for offset, expected in enumerate([value] * (size // len(value)) + [found for partition, found in load.acked if partition == 0]):
+        message = consumer.poll(60)
+        assert message is not None and message.offset() == offset and message.value() == expected
+    consumer.close()

@@ -1,0 +1,72 @@
+"""Produces, then fetches, as fast as the brokers respond, with requests that are encoded once. Needs far less CPU time than the brokers."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
+
+from benchmarks.client.job import Job
+from benchmarks.client.wire import frame_of, leaders
+from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from broker.records.builder import build_batch
+from broker.records.reader import Record
+
+RECORD_BYTES, BATCH_RECORDS = 1024, 16
+"""The default batch size of Kafka's producer."""
+IN_FLIGHT = 5
+FETCHED_BATCHES = 100
+"""Consumers read the first batches of their partition again and again."""
+PRODUCE_VERSION, FETCH_VERSION = 8, 11
+
+
+def _produce_requests(topic: str, partition: int, batch: bytes) -> list[bytes]:
+    data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=partition, records=batch)])
+    return [frame_of(ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=[data]), PRODUCE_VERSION, 1)] * IN_FLIGHT
+
+
+def _fetch_requests(topic: str, partition: int, batch: bytes) -> list[bytes]:
+    places = [FetchPartition(partition=partition, fetch_offset=n * BATCH_RECORDS, partition_max_bytes=len(batch)) for n in range(FETCHED_BATCHES)]
+    return [frame_of(FetchRequest(topics=[FetchTopic(topic=topic, partitions=[place])]), FETCH_VERSION, 1) for place in places]
+
+
+def _produced(response: bytes) -> bool:
+    return not ProduceResponse.decode(response, 4, PRODUCE_VERSION)[0].responses[0].partition_responses[0].error_code
+
+
+def _fetched(response: bytes) -> bool:
+    return bool(FetchResponse.decode(response, 4, FETCH_VERSION)[0].responses[0].partitions[0].records)
+
+
+def _repeat(address: tuple[str, int], requests: Sequence[bytes], succeeded: Callable[[bytes], bool], end: float) -> int:
+    """Send IN_FLIGHT requests at a time until `end`. Returns how many were sent. Raises ConnectionError if one fails."""
+    rounds = cycle([b"".join(requests[at : at + IN_FLIGHT]) for at in range(0, len(requests), IN_FLIGHT)])
+    count = 0
+    with socket.create_connection(address) as connection, connection.makefile("rb", 1 << 18) as responses:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while time.perf_counter() < end:
+            connection.sendall(next(rounds))
+            for _ in range(IN_FLIGHT):
+                if not succeeded(responses.read(int.from_bytes(responses.read(4), "big"))):
+                    raise ConnectionError(f"a request to {address} has failed")
+            count += IN_FLIGHT
+    return count
+
+
+def run(job: Job) -> None:
+    """Job key: seconds, of each of the phases "produce" and "fetch". One connection for each partition."""
+    batch = bytes(build_batch([Record(0, int(time.time() * 1000), None, os.urandom(RECORD_BYTES))] * BATCH_RECORDS))
+    addresses = leaders(job.bootstrap, job.topic)
+    with ThreadPoolExecutor(len(addresses)) as threads:
+        for phase, requests_of, succeeded in (("produce", _produce_requests, _produced), ("fetch", _fetch_requests, _fetched)):
+            requests = {partition: requests_of(job.topic, partition, batch) for partition in addresses}
+            job.begin()
+            start = time.perf_counter()
+            end = start + job.number("seconds")
+            running = [threads.submit(_repeat, address, requests[partition], succeeded, end) for partition, address in addresses.items()]
+            records = BATCH_RECORDS * sum(one.result() for one in running)
+            job.end(phase, seconds=time.perf_counter() - start, records=records, bytes=records * RECORD_BYTES)
