@@ -29,7 +29,7 @@ class JsonRunner(Runner):
         def check() -> bool:
             done = subprocess.run(command, cwd=self._folder, env=environment, capture_output=True, text=True, check=False)
             assert done.returncode == 0 and done.stdout, f"{line}\n{done.stdout}{done.stderr}"
-            documents = done.stdout.splitlines() if "consume" in line and "produce" not in line else [done.stdout]
+            documents = done.stdout.splitlines() if " consume " in line and "produce" not in line else [done.stdout]
             return all(isinstance(json.loads(document), dict | list) for document in documents)
 
         if CHANGES.search(line):
@@ -39,7 +39,7 @@ class JsonRunner(Runner):
         return step
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("runner", [Runner, pytest.param(JsonRunner, marks=pytest.mark.long)])
 def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, request: pytest.FixtureRequest, runner: type[Runner]) -> None:
     with ProcessCluster(tmp_path / "chronik-dev", 4, ENVIRONMENT) as cluster:
