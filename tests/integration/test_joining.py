@@ -140,12 +140,13 @@ def test_a_process_stops_when_a_copy_of_its_directory_is_started_elsewhere(tmp_p
         first = cluster.nodes[next(n for n in cluster.nodes if (n == leader) == leads)]
         make_lonely_topic(cluster, first)
         kafka, raft, admin = free_ports(3)
-        copy = NodeProcess(first.node, tmp_path / "copy", (kafka, raft, admin), "[]", first.environment)  # seeds might know of later writes
+        copy = NodeProcess(first.node, tmp_path / "copy", (kafka, raft, admin), first.seeds, first.environment)
         first.send(signal.SIGSTOP)  # copy the files while the node is paused
         shutil.copytree(first.directory / "data", copy.directory / "data")
-        first.send(signal.SIGCONT)
         try:
             copy.start(CHRONIK_ADVERTISED_NODE_ADDR=f"127.0.0.1:{raft}")
+            wait_until("the copy to take part", lambda: "lonely-0: Became leader" in copy.log.read_text())
+            first.send(signal.SIGCONT)  # not sooner: after further writes the copy would be refused
             copy.wait_ready()
             assert "was started later with this data directory" in exit_of(first)
             first.start()

@@ -55,7 +55,8 @@ def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> No
                 make_topic(cluster, f"made-with-{node.node}-upgraded")
                 load.wait_progress()
                 if node.node == 2:
-                    refused = node.post("/admin/cluster/rebalance")
+                    while (refused := node.post("/admin/cluster/rebalance"))[0] == 503:  # an election
+                        node.wait_ready()
                     assert (refused[0], refused[1]["error"]) == (409, "older_version"), refused
         assert load.problems() == [] and cluster.surprises() == []
 
