@@ -570,7 +570,7 @@ class WalStore:
                 changed.append(at)
         unsynced = self._write_behind.unsynced
         paths = list(unsynced)
-        sealed = {log.group_id: rows for log in logs if (rows := log.durable.segments.sealed.rows)}
+        sealed: dict[bytes, bytes] = {log.group_id: rows for log in logs if (rows := log.durable.segments.sealed.rows)}
         job = CheckpointJob(self._checkpoint_writer, checkpoint, sealed, paths, changed)
 
         def complete() -> None:

@@ -19,7 +19,7 @@ from broker.records.reader import Record
 RECORD_BYTES, BATCH_RECORDS = 1024, 16
 """The default batch size of Kafka's producer."""
 IN_FLIGHT = 5
-FETCHED_BATCHES = 100
+FETCHED_BATCHES = 20
 """Consumers read the first batches of their partition again and again."""
 PRODUCE_VERSION, FETCH_VERSION = 8, 11
 
@@ -43,12 +43,12 @@ def _fetched(response: bytes) -> bool:
 
 
 def _repeat(address: tuple[str, int], requests: Sequence[bytes], succeeded: Callable[[bytes], bool], end: float) -> int:
-    """Send IN_FLIGHT requests at a time until `end`. Returns how many were sent. Raises ConnectionError if one fails."""
+    """Send IN_FLIGHT requests at a time until `end`, FETCHED_BATCHES at least. Returns their number. Raises ConnectionError if one fails."""
     rounds = cycle([b"".join(requests[at : at + IN_FLIGHT]) for at in range(0, len(requests), IN_FLIGHT)])
     count = 0
     with socket.create_connection(address) as connection, connection.makefile("rb", 1 << 18) as responses:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while time.perf_counter() < end:
+        while time.perf_counter() < end or count < FETCHED_BATCHES:
             connection.sendall(next(rounds))
             for _ in range(IN_FLIGHT):
                 if not succeeded(responses.read(int.from_bytes(responses.read(4), "big"))):
