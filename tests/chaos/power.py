@@ -21,6 +21,8 @@ from tests.chaos.small_logs import SETTINGS, Load, finish, wait_healthy
 from tests.processes import ProcessCluster
 
 DISK_MIB = 768
+RATE = 40
+"""Records per second and partition. What is kept must fit on the disks, also if a slow machine takes an hour."""
 KINDS = ("one", "all", "one", "again", "one", "majority", "one", "all again")
 
 
@@ -63,7 +65,7 @@ def run(cycles: int, seed: int, directory: Path, kinds: tuple[str, ...] = KINDS,
         for node in cluster.nodes.values() if skip_fsync else ():
             node.faults(skip_fsync=True)
         stack.enter_context(cluster)
-        load = Load(cluster.bootstrap)
+        load = Load(cluster.bootstrap, RATE)
         load.start()
         started = time.monotonic()
         found: list[str] = []

@@ -27,6 +27,8 @@ from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 MIB = 1 << 20
 RECORD_BYTES = 16 << 10
+BURST = 48
+"""Records that are sent together."""
 DELETE_DELAY_MS = 1000
 SETTLE_S = 2
 """What is written in this time may come on top of the limit, because files wait for DELETE_DELAY_MS."""
@@ -49,7 +51,7 @@ class Load:
     def run(self) -> None:
         self.acknowledged = [{} for _ in range(self.partitions)]
         settings = {"enable.idempotence": True, "linger.ms": 5, "message.timeout.ms": 120_000, "retry.backoff.ms": 50}
-        producer = Producer({"bootstrap.servers": self.bootstrap, **settings, **CLIENT})
+        producer = Producer({"bootstrap.servers": self.bootstrap, **settings, **CLIENT, "socket.timeout.ms": 30_000})
         filler = random.Random(1).randbytes(RECORD_BYTES - 8)
         number, next_at = 0, time.monotonic()
         while not self.stop.is_set():
@@ -57,10 +59,12 @@ class Load:
                 delivered = lambda error, message, n=number: self._delivered(n, error, message)  # noqa: E731
                 producer.produce(TOPIC, number.to_bytes(8, "big") + filler, partition=number % self.partitions, on_delivery=delivered)
                 number += 1
-                next_at = max(next_at + RECORD_BYTES / self.bytes_per_second, time.monotonic() - 0.1)
+                next_at = max(next_at + RECORD_BYTES / self.bytes_per_second, time.monotonic() - 1)
             except BufferError:
                 producer.poll(0.05)
-            producer.poll(max(0.0, next_at - time.monotonic()))
+            if number % BURST == 0:
+                producer.poll(0)
+                time.sleep(max(0.0, next_at - time.monotonic()))
         producer.flush(60)
 
     def _delivered(self, number: int, error: KafkaError | None, message: object) -> None:

@@ -99,7 +99,9 @@ class Load:
     def _produce(self) -> None:
         settings = {"enable.idempotence": True, "linger.ms": 2, "message.timeout.ms": 600_000, "retry.backoff.ms": 50, "retry.backoff.max.ms": 200}
         metadata = {"topic.metadata.refresh.interval.ms": 1000}
-        producer = Producer({"bootstrap.servers": self.bootstrap, "error_cb": self._on_error, **settings, **metadata, **CLIENT})
+        producer = Producer(
+            {"bootstrap.servers": self.bootstrap, "error_cb": self._on_error, **settings, **metadata, **CLIENT, "socket.timeout.ms": 10_000}
+        )
         rng = random.Random(2)
         number, next_at = 0, time.monotonic()
         while not self.stop.is_set() and not self.problems:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -128,7 +129,11 @@ def disk_bytes(node: NodeProcess, topic: str) -> int:
     """Size of a topic's files, and of deleted files that still exist."""
     data = node.directory / "data"
     files = [*(data / "wal" / topic).glob("*"), *(data / "trash").glob("*")]
-    return sum(path.stat().st_size for path in files if path.exists())
+    total = 0
+    for path in files:
+        with suppress(FileNotFoundError):  # deleted meanwhile
+            total += path.stat().st_size
+    return total
 
 
 def seconds_to_produce(producer: Producer, topic: str, seconds: float = 30.0) -> float:
