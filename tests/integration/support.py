@@ -22,7 +22,7 @@ QUIET = {"log_level": 0, "socket.timeout.ms": 2000, "reconnect.backoff.ms": 20, 
 def make_topic(cluster: ProcessCluster, name: str, partitions: int = 1, replicas: int = 3) -> str:
     """Create a topic, wait until every node knows it, and return its name."""
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
-    admin.create_topics([NewTopic(name, partitions, replicas)])[name].result(30)
+    admin.create_topics([NewTopic(name, partitions, replicas)], request_timeout=30)[name].result(40)
     wait_known(cluster, name)
     return name
 
