@@ -253,7 +253,10 @@ def _even_out_load(plan: _Plan, loads: Mapping[Place, int]) -> None:
     def improve() -> bool:
         load = {broker: sum(loads.get(place, 0) for place in plan.held[broker]) for broker in plan.brokers}
         for source, target in _uneven_pairs(plan, load):
-            for there, back in _load_exchanges(plan.movable(source, target), plan.movable(target, source), loads, load[source] - load[target]):
+            busy = sorted(
+                place for place in plan.held[source] - plan.held[target] if loads.get(place) and plan.racks_gained(place, source, target) >= 0
+            )
+            for there, back in _load_exchanges(busy, plan.movable(target, source), loads, load[source] - load[target]):
                 size = plan.sizes.get(there, 0) - plan.sizes.get(back, 0)
                 if may_grow(target, size) and may_grow(source, -size):
                     plan.move(there, source, target)

@@ -115,3 +115,9 @@ def test_replicas_of_removed_brokers_go_to_new_ones_if_the_partition_has_a_leade
     (move,) = plan_balance(image, (1, 6, 7), {}, {}, led)
     assert (move.partition, move.current, sorted(move.replicas)) == (0, (2, 3, 1), [1, 6, 7])
     assert plan_balance(image, (1, 6), {}, {}, led) == [], "the number of replicas never falls"
+
+
+def test_two_busy_partitions_are_found_among_many() -> None:
+    image = cluster({"a": [(1,), (2,)] * 600}, {1: None, 2: None})
+    loads = {(image.topics["a"].topic_id, number): 1 << 20 for number in (1_196, 1_198)}
+    assert [move.replicas for move in plan_balance(image, (1, 2), {}, loads) if move.partition > 1_000] == [(2,)]
