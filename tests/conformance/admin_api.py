@@ -39,7 +39,7 @@ def main() -> int:
     options, more = parser.parse_known_args()
     program = install()
     with tempfile.TemporaryDirectory() as directory, ProcessCluster(Path(directory), options.nodes) as cluster:
-        make_topic(cluster, "orders", 3)
+        make_topic(cluster, "orders", 3, min(3, options.nodes))
         command: list[str | Path] = [program, "run", f"http://127.0.0.1:{cluster.nodes[1].admin}/openapi.json", "--checks", "not_a_server_error"]
         for path in WAITING:
             command += ["--exclude-path", path]
