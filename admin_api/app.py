@@ -24,6 +24,7 @@ from admin_api.tasks import task_routes
 from admin_api.topics import topic_routes
 from admin_api.users import user_routes
 from admin_api.view import ClusterDiagnostics, ClusterOperations, ClusterTasks, ClusterView
+from admin_api.workers import worker_routes
 from broker.config import AdminConfig
 from broker.node.refused import Refused
 from broker.version import VERSION
@@ -45,6 +46,7 @@ def create_app(
     app.include_router(diagnostic_routes(diagnostics))
     app.include_router(topic_routes(operations))
     app.include_router(user_routes(operations))
+    app.include_router(worker_routes(view, config))
     app.include_router(page_routes())
     _add_index(app)
     _add_errors(app)

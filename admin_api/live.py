@@ -14,6 +14,7 @@ import subprocess
 from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -52,14 +53,10 @@ class LiveFeed:
             if scope["path"] != PATH:
                 raise Refused("not_found", f"there is no WebSocket at {scope['path']}", f"use {PATH}")
             check(Request(dict(scope)), self._config)
-            info = self._view.node_info()
-            protocol = info["security_protocol"]
-            if protocol != "PLAINTEXT":
-                raise Refused(
-                    "not_supported", f"the live feed cannot log in, nor use TLS, and Kafka clients need {protocol} here", "use a Kafka client"
-                )
-            if info["acls"]:
-                raise Refused("not_supported", "the live feed cannot log in, and ACLs are enforced here", "use a Kafka client")
+            protocol = self._view.node_info()["security_protocol"]
+            if protocol.endswith("SSL") and self._config.live_tls is None:
+                reason = "Kafka clients need TLS here, and the live feed is not configured for it"
+                raise Refused("not_supported", reason, "set kafka_tls.live_ca_file; see docs/live-feed.md")
             if len(self._tasks) >= WAITING_MAX:
                 raise Refused("busy", f"{WAITING_MAX} connections are being opened", "try again, or use another node")
         except Refused as refused:
@@ -68,13 +65,13 @@ class LiveFeed:
             return
         connection = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
         transport.abort()  # closes only its own descriptor: the connection stays open, but this process no longer reads from it
-        task = asyncio.ensure_future(self._pass_on(connection, _head(scope)))
+        task = asyncio.ensure_future(self._pass_on(connection, _head(scope), protocol.startswith("SASL")))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _pass_on(self, connection: socket.socket, head: str) -> None:
+    async def _pass_on(self, connection: socket.socket, head: str, needs_login: bool) -> None:
         with connection:
-            message = json.dumps({"head": head, **self._brokers()}).encode()
+            message = json.dumps({"head": head, "needs_login": needs_login, **self._brokers()}).encode()
             try:
                 async with self._passing:
                     await asyncio.to_thread(self._send, message, connection.fileno())
@@ -85,7 +82,11 @@ class LiveFeed:
 
     def _brokers(self) -> Mapping[str, Any]:
         """How the process finds this broker and the others. Clients may use addresses that do not work between the nodes, as in containers."""
-        host, _, port = self._view.node_info()["listeners"]["kafka"].rpartition(":")
+        info = self._view.node_info()
+        host, _, port = info["listeners"]["kafka"].rpartition(":")
+        if self._config.live_tls is not None:  # certificates contain the advertised names
+            own = next((member.get("advertised_host") for member in self._view.members() if member["node_id"] == info["node_id"]), None)
+            return {"kafka": f"{own or _ANY.get(host, host)}:{port}", "hosts": {}, "tls": asdict(self._config.live_tls)}
         hosts = {member["node_id"]: member["addr"].rpartition(":")[0].strip("[]") for member in self._view.members() if member["addr"]}
         return {"kafka": f"{_ANY.get(host, host)}:{port}", "hosts": hosts if host in _ANY else {}}
 

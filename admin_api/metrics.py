@@ -35,10 +35,10 @@ class MetricsText:
         return await asyncio.to_thread(self._render, tuple(self._families()))
 
     def _render(self, families: Sequence[Family]) -> bytes:
-        return "".join(_lines(families)).encode() + generate_latest(self._process)
+        return "".join(text_lines(families)).encode() + generate_latest(self._process)
 
 
-def _lines(families: Sequence[Family]) -> Iterator[str]:
+def text_lines(families: Sequence[Family]) -> Iterator[str]:
     """Families with the same name are merged, because Prometheus refuses duplicates."""
     merged: dict[str, list[Family]] = {}
     for family in families:

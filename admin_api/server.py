@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     import uvicorn
     from starlette.types import ASGIApp
 
@@ -33,11 +35,11 @@ STOP_SECONDS = 3.0
 class Handle:
     """A running admin server. `stop` may be called more than once."""
 
-    def __init__(self, server: uvicorn.Server, task: asyncio.Task[None], listener: socket.socket, live: LiveFeed | None) -> None:
-        self.port: int = listener.getsockname()[1]
+    def __init__(self, server: uvicorn.Server, task: asyncio.Task[None], listeners: list[socket.socket], live: LiveFeed | None) -> None:
+        self.port: int = listeners[0].getsockname()[1]
         self._server = server
         self._task = task
-        self._listener = listener
+        self._listeners = listeners
         self._live = live
 
     async def stop(self) -> None:
@@ -48,7 +50,8 @@ class Handle:
             self._server.force_exit = True
             self._task.cancel()
             await asyncio.wait([self._task])
-        self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         if self._live is not None:
             await self._live.stop()
 
@@ -64,9 +67,8 @@ def _listen(host: str, port: int, flag: str) -> socket.socket:
         raise
 
 
-def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: asyncio.Event) -> tuple[uvicorn.Server, LiveFeed | None]:
-    """Import uvicorn and create the server. Runs on a thread; `started` is set later, on the loop."""
-    import uvicorn
+def _connection_type(live: LiveFeed | None) -> type[asyncio.Protocol]:
+    from starlette.middleware.gzip import GZipMiddleware
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
     class Connection(H11Protocol):
@@ -79,10 +81,13 @@ def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: async
 
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
-            if len(self.connections) > CONNECTIONS_MAX:
+            if transport.get_extra_info("socket").family == socket.AF_UNIX:
+                # Never refused: otherwise clients of the port could make the supervisor kill this worker.
+                self.client, self.app = ("127.0.0.1", 0), GZipMiddleware(self.config.loaded_app, compresslevel=1)
+            elif len(self.connections) > CONNECTIONS_MAX:
                 transport.abort()
-            else:
-                self.loop.call_later(IDLE_SECONDS, self.check, 0)
+                return
+            self.loop.call_later(IDLE_SECONDS, self.check, 0)
 
         def data_received(self, data: bytes) -> None:
             self.received_bytes += len(data)
@@ -109,6 +114,13 @@ def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: async
             else:
                 self.loop.call_later(IDLE_SECONDS, self.check, self.answered)
 
+    return Connection
+
+
+def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: asyncio.Event) -> tuple[uvicorn.Server, LiveFeed | None]:
+    """Import uvicorn and create the server. Runs on a thread; `started` is set later, on the loop."""
+    import uvicorn
+
     class Server(uvicorn.Server):
         async def startup(self, sockets: list[socket.socket] | None = None) -> None:
             await super().startup(sockets)
@@ -119,14 +131,15 @@ def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: async
             yield
 
     app, live = create()
+    connection = _connection_type(live)
     options: dict[str, Any] = {
         "lifespan": "off",
         "access_log": False,
         "log_config": None,
         "server_header": False,
         "proxy_headers": False,  # `admin_api.access` looks at them
-        "ws": "none" if live is None else Connection,  # never created: the connection passes WebSockets on
-        "http": Connection,
+        "ws": "none" if live is None else connection,  # never created: the connection passes WebSockets on
+        "http": connection,
         "h11_max_incomplete_event_size": HEAD_BYTES_MAX,
         "timeout_keep_alive": round(IDLE_SECONDS),
         "timeout_graceful_shutdown": 2,
@@ -147,19 +160,26 @@ async def serve(
 
         return create_app(view, operations, tasks, diagnostics, config), LiveFeed(view, config)
 
-    return await serve_app(create, config.host, config.port)
+    return await serve_app(create, config.host, config.port, local=config.socket)
 
 
-async def serve_app(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], host: str, port: int, flag: str = "--admin-port") -> Handle:
+async def serve_app(
+    create: Callable[[], tuple[ASGIApp, LiveFeed | None]], host: str, port: int, flag: str = "--admin-port", local: Path | None = None
+) -> Handle:
     """Start a server; returns when it accepts requests. Raises OSError, with a text for the user when the port is in use; `flag` sets the port.
 
     `create` makes the application, and what takes WebSocket connections, if anything does. It runs on a thread, because of its imports.
+    `local`: a Unix socket on which the server listens, too.
     """
-    listener = _listen(host, port, flag)
+    listeners = [_listen(host, port, flag)]
     try:
+        if local is not None:
+            from admin_api.local import listen
+
+            listeners.append(listen(local))
         started = asyncio.Event()
         server, live = await asyncio.to_thread(_build, create, started)
-        task = asyncio.create_task(server.serve(sockets=[listener]), name="admin")
+        task = asyncio.create_task(server.serve(sockets=listeners), name="admin")
         waiting = asyncio.ensure_future(started.wait())
         await asyncio.wait([task, waiting], return_when=asyncio.FIRST_COMPLETED)
         waiting.cancel()
@@ -167,6 +187,7 @@ async def serve_app(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], host:
             task.result()
             raise OSError(errno.ECANCELED, "the admin interface stopped while it was starting; see the log")
     except BaseException:
-        listener.close()
+        for listener in listeners:
+            listener.close()
         raise
-    return Handle(server, task, listener, live)
+    return Handle(server, task, listeners, live)

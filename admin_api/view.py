@@ -125,5 +125,8 @@ class ClusterView(Protocol):
     def node_info(self) -> Json:
         """Id, version, uptime, paths, disk, roles, resource use of this node."""
 
+    def load(self) -> Json:
+        """Readiness, and counters of requests and CPU time since the start."""
+
     def families(self) -> Iterable[Family]:
         """All metrics."""

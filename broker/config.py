@@ -93,6 +93,10 @@ class AdminConfig:
     token: str = field(default="", repr=False)
     authentication: bool = True
     kafka_exporter_metrics: bool = False
+    socket: Path | None = None
+    """A worker also listens here, for its supervisor."""
+    live_tls: TlsConfig | None = None
+    """The live feed as a TLS client of the Kafka port: the authorities that it trusts, and its certificate."""
 
 
 @dataclass(frozen=True, slots=True)

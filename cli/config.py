@@ -330,6 +330,7 @@ def node_config(settings: Settings) -> NodeConfig:
     )
     enabled = cluster_enabled(settings)
     cert_file = settings.text("kafka_tls.cert_file")
+    live_ca_file = settings.text("kafka_tls.live_ca_file")
     return NodeConfig(
         node_id=settings.number("cluster.node_id") + WORKER_STRIDE * settings.number("cluster.worker"),
         data_dir=data_dir,
@@ -353,6 +354,8 @@ def node_config(settings: Settings) -> NodeConfig:
             token=settings.text("admin.token"),
             authentication=settings.values["admin.authentication"] is True,
             kafka_exporter_metrics=settings.values["admin.kafka_exporter_metrics"] is True,
+            socket=Path(settings.text("admin.socket")) if settings.text("admin.socket") else None,
+            live_tls=TlsConfig(cert_file, settings.text("kafka_tls.key_file"), live_ca_file) if cert_file and live_ca_file else None,
         ),
         raft_host=raft_host,
         raft_port=raft_port,

@@ -31,6 +31,10 @@ class Exit(IntEnum):
     INTERRUPTED = 130
 
 
+NEEDS_A_PERSON = frozenset({Exit.USAGE, Exit.DATA_DIRECTORY, Exit.DISK, Exit.DAMAGE})
+"""A process that exits with one of these is not started again automatically."""
+
+
 class StartError(Exception):
     """The process cannot start or continue; the text says why and what to do."""
 
@@ -69,7 +73,7 @@ def describe_exit(code: int) -> str:
         except ValueError:
             name = f"signal {number}"
         hint = "; possibly by the system, for lack of memory" if number == signal.SIGKILL else ""
-        return f"killed by {name}{hint}"
+        return f"killed by {name} (exit code {128 + number}){hint}"
     meanings = {
         Exit.OK: "normal shutdown",
         Exit.UNEXPECTED: "unexpected error",

@@ -89,7 +89,7 @@ def _worker(settings: Settings) -> int:
 def has_workers(settings: Settings, config: NodeConfig) -> bool:
     """Whether this process is the supervisor of several workers. Workers with data run even if the configuration no longer has them, because
     partitions have replicas there."""
-    several = settings.text("workers.count") != "1" or settings.number("workers.max") > 1
+    several = settings.text("workers.count") != "1" or max(settings.number("workers.min"), settings.number("workers.max")) > 1
     return _worker(settings) < 0 and (several or config.data_dir.with_name(f"{config.data_dir.name}-worker-1").is_dir())
 
 

@@ -7,22 +7,28 @@ clients; `kafka_port` is shared by all of them.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import chronik
+from admin_api.local import MessageLimits, socket_path, sockets_in
 from broker.config import MIB, WORKER_STRIDE, NodeConfig
-from broker.io.machine import cores, memory_budget_bytes, memory_bytes
+from broker.io.machine import BUDGET_SHARE, cores, memory_bytes
 from cli.config import ConfigError, Settings, cluster_enabled, node_config, split_address
-from cli.exits import Exit, StartError, check_port, describe_exit
+from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.keys import KEYS, WORKERS_MAX, Value
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
+from supervisor.cluster import ChangeError
 from supervisor.load import ScalingRules
+from supervisor.memory import MemoryRules
 from supervisor.process import WorkerPlan, running_pid
 from supervisor.supervisor import Options, Supervisor
-from supervisor.worker import Limits
+from supervisor.worker import ExitCodes, Limits
 
 log = logging.getLogger("chronik_server")
 
@@ -35,7 +41,7 @@ def count(settings: Settings) -> int:
     """Number of workers in the configuration. Raises ConfigError."""
     text = settings.text("workers.count")
     if text == "auto":
-        return max(1, min(cores(), memory_bytes() // settings.number("workers.memory_limit")))
+        return max(1, min(cores(), settings.number("workers.max") or WORKERS_MAX, _total_memory(settings) // settings.number("workers.memory_limit")))
     if not text.isdecimal() or not 1 <= int(text) <= WORKERS_MAX:
         raise ConfigError([f"workers.count is {text!r}, but must be auto or a number from 1 to {WORKERS_MAX}"])
     return int(text)
@@ -43,6 +49,11 @@ def count(settings: Settings) -> int:
 
 def directory(data_dir: Path, number: int) -> Path:
     return data_dir.with_name(f"{data_dir.name}-worker-{number}") if number else data_dir
+
+
+def run_directory(data_dir: Path) -> Path:
+    """Contains the pid of the supervisor and the sockets of the workers."""
+    return data_dir.with_name(f"{data_dir.name}-supervisor")
 
 
 def with_data(data_dir: Path) -> int:
@@ -69,13 +80,16 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
         raft_host = advertised = LOOPBACK
     data_dir = directory(config.data_dir, number)
     admin_port = port + 2 if number else config.admin_port
+    socket = socket_path(run_directory(config.data_dir), number)
     snapshots = settings.text("cluster.storage.snapshot_dir")
+    snapshot_dir = directory(Path(snapshots), number) if snapshots else data_dir / "snapshots"
     seeds = [str(seed) for seed in config.seeds]
     own = f"{config.node_id}@{_address(advertised, config.raft_port)}"
     changed: dict[str, Value] = {
         "kafka_port": port,
         "shared_port": config.kafka_port,
         "admin_port": admin_port,
+        "admin.socket": str(socket),
         "data_dir": str(data_dir),
         "workers.count": "1",
         "cluster.enabled": True,
@@ -84,13 +98,15 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
         "cluster.advertised_node_addr": _address(advertised, raft_port),
         "cluster.seed_nodes": tuple(seeds or ([own] if number else [])),
         "cluster.storage.wal_dir": str(data_dir / "wal"),
-        "cluster.storage.snapshot_dir": str(directory(Path(snapshots), number) if snapshots else data_dir / "snapshots"),
+        "cluster.storage.snapshot_dir": str(snapshot_dir),
     }
-    budget = settings.kafka.get("queued.max.request.bytes", str(memory_budget_bytes() // workers))
+    share = min(settings.number("workers.memory_limit"), _total_memory(settings) // max(workers, settings.number("workers.max")))
+    budget = settings.kafka.get("queued.max.request.bytes", str(share // BUDGET_SHARE))
     kafka = {**settings.kafka, "broker.rack": settings.kafka.get("broker.rack") or f"node-{config.node_id}", "queued.max.request.bytes": budget}
     broker_id = config.node_id + WORKER_STRIDE * number
     command = [*chronik.program(), "start"]
-    return WorkerPlan(number, broker_id, port, admin_port, data_dir, command, _environment(settings, changed, kafka))
+    outside = [snapshot_dir] if snapshots else []
+    return WorkerPlan(number, broker_id, port, socket, data_dir, command, _environment(settings, changed, kafka), outside)
 
 
 def _address(host: str, port: int) -> str:
@@ -110,58 +126,148 @@ def _text(value: Value) -> str:
     return ",".join(value) if isinstance(value, tuple) else str(value).lower() if isinstance(value, bool) else str(value)
 
 
+def _total_memory(settings: Settings) -> int:
+    return min(settings.number("workers.memory_limit_total") or memory_bytes(), memory_bytes())
+
+
 def check_memory(settings: Settings, number: int) -> None:
-    """Raise StartError if the machine lacks memory for all workers."""
-    needed, available = number * settings.number("workers.memory_limit") // MIB, memory_bytes() // MIB
+    """Raise StartError if the machine lacks memory for all workers. With a total limit they need only that, but each the lowest possible limit."""
+    needed, available = number * settings.number("workers.memory_limit"), _total_memory(settings)
+    advice = "lower workers.memory_limit"
+    if total := settings.number("workers.memory_limit_total"):
+        needed, advice = max(min(needed, total), number * KEYS["workers.memory_limit"].low), "change workers.memory_limit_total"
     if needed > available:
-        text = f"Insufficient memory for {number} workers. Required: {needed}MB, Available: {available}MB; start fewer, or lower workers.memory_limit"
+        text = f"Insufficient memory for {number} workers. Required: {needed // MIB}MB, Available: {available // MIB}MB; start fewer, or {advice}"
         raise StartError(Exit.USAGE, text)
+
+
+def _check_ports(config: NodeConfig, plan: WorkerPlan) -> None:
+    check_port(config.kafka_host, plan.kafka_port, "workers.first_port")
+    if plan.number:
+        check_port(config.raft_host, plan.kafka_port + 1, "workers.first_port")
+        check_port(config.admin_host, plan.kafka_port + 2, "workers.first_port")
+    else:
+        check_port(config.raft_host, config.raft_port, "--node-addr")
+        check_port(config.admin_host, config.admin_port, "--admin-port")
+
+
+def plan_more(settings: Settings, first: int, end: int) -> list[WorkerPlan]:
+    """Implements `supervisor.supervisor.PlanMore`."""
+    if end > WORKERS_MAX:
+        raise ChangeError("limit", f"a machine has at most {WORKERS_MAX} workers")
+    try:
+        check_memory(settings, end)
+        found = plans(settings, end)[first:]
+        for plan in found:
+            _check_ports(node_config(settings), plan)
+    except (StartError, ConfigError) as error:
+        raise ChangeError("resources", str(error)) from error
+    return found
+
+
+def options(settings: Settings) -> Options:
+    """Raises ConfigError."""
+
+    def number(name: str) -> int:
+        return settings.number(f"workers.{name}")
+
+    def seconds(name: str) -> float:
+        return number(f"{name}_ms") / 1000
+
+    def share(name: str) -> float:
+        return number(f"{name}_percent") / 100
+
+    for low, high in (("min", "max"), ("memory_warning_percent", "memory_critical_percent")):
+        if number(low) > number(high) > 0:
+            raise ConfigError([f"workers.{low} is {number(low)}, but must not be above workers.{high} ({number(high)})"])
+    return Options(
+        Limits(
+            restart_s=seconds("restart_delay"),
+            crashes=number("max_crashes"),
+            stop_s=seconds("shutdown_timeout"),
+            answer_s=seconds("health_check_timeout"),
+            misses=number("health_check_max_failures"),
+            grace_s=seconds("grace_period"),
+            messages=MessageLimits(seconds("ipc_timeout"), number("ipc_max_message_size"), settings.values["workers.ipc_compression"] is True),
+        ),
+        MemoryRules(number("memory_limit"), _total_memory(settings), share("memory_warning"), share("memory_critical")),
+        ScalingRules(
+            least=number("min"),
+            most=number("max"),
+            high=share("scale_up"),
+            low=share("scale_down"),
+            response_s=seconds("scale_up_response"),
+            queue=number("scale_up_queue_length"),
+            checks=number("scale_checks"),
+            checks_down=number("scale_down_checks"),
+            pause_s=seconds("scale_pause"),
+            cores=cores(),
+        ),
+        check_s=seconds("health_check_interval"),
+        heartbeat_s=seconds("heartbeat_interval"),
+        log_stats=settings.values["workers.log_stats"] is True,
+        move_s=seconds("scale_timeout"),
+    )
+
+
+@contextmanager
+def only_supervisor(data_dir: Path) -> Iterator[None]:
+    """Lock and write the pid file. Raises StartError: two supervisors would take each other's restarts for crashes."""
+    own = run_directory(data_dir)
+    own.mkdir(parents=True, exist_ok=True)
+    own.chmod(0o700)
+    with (own / "pid").open("a") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            text = f"The workers of {data_dir} have a supervisor already, pid {(own / 'pid').read_text().strip()}; stop it, or change --data-dir"
+            raise StartError(Exit.DATA_DIRECTORY, text) from None
+        file.truncate(0)
+        file.write(f"{os.getpid()}\n")
+        file.flush()
+        try:
+            yield
+        finally:
+            file.truncate(0)
 
 
 def run(settings: Settings, on_ready: Callable[[], None], follows: bool) -> int:
     """Run the workers until a signal. `on_ready`: called when all of them serve clients. `follows`: whether they end with this process."""
     if follows:
         os.environ["CHRONIK_PARENT_PID"] = str(os.getpid())  # the workers inherit it
-    wanted, number = count(settings), with_data(node_config(settings).data_dir)
+    config = node_config(settings)
+    try:
+        wanted = max(count(settings), settings.number("workers.min"))
+        number = max(wanted, with_data(config.data_dir))
+        planned, chosen = plans(settings, number), options(settings)
+    except ConfigError as error:
+        raise StartError(Exit.USAGE, str(error)) from error
     if number > wanted:
-        log.warning("starting %d workers instead of %d, because the others have data; decommission them first", number, wanted)
-    number = max(number, wanted)
-    check_memory(settings, max(number, settings.number("workers.max")))
-    planned = plans(settings, number)
-    options = Options(
-        Limits(
-            settings.number("workers.restart_delay_ms") / 1000,
-            settings.number("workers.shutdown_timeout_ms") / 1000,
-            settings.number("workers.memory_limit"),
-        ),
-        settings.number("workers.health_check_interval_ms") / 1000,
-        settings.number("workers.log_stats_interval_ms") / 1000 if settings.values["workers.log_stats"] is True else 0.0,
-        ScalingRules(
-            settings.number("workers.min"),
-            settings.number("workers.max"),
-            settings.number("workers.scale_up_percent") / 100,
-            settings.number("workers.scale_down_percent") / 100,
-            settings.number("workers.scale_checks"),
-            settings.number("workers.scale_pause_ms") / 1000,
-        ),
-    )
+        log.warning("starting %d workers instead of %d, because the others have data; remove them with POST /scale", number, wanted)
+    check_memory(settings, number)
+    if not any(running_pid(plan) for plan in planned):
+        check_port(config.kafka_host, config.kafka_port, "--kafka-port")
+        for plan in planned:
+            _check_ports(config, plan)
+    with only_supervisor(config.data_dir):
+        for worker, path in sockets_in(run_directory(config.data_dir)).items():
+            if worker >= number:
+                path.unlink()
+        log.info("supervisor (pid %d) starts %d workers; %d cores are available", os.getpid(), number, cores())
+        return asyncio.run(_supervise(settings, planned, chosen, on_ready))
 
-    async def main() -> None:
-        if not any(running_pid(plan) for plan in planned):
-            check_port(settings.text("kafka_host"), settings.number("kafka_port"), "--kafka-port")
-        supervisor = Supervisor(planned, options, describe_exit, lambda number: plans(settings, number + 1)[number])
-        port = settings.number("workers.api_port")
-        if not port:
-            await supervisor.run(on_ready)
-            return
-        from admin_api.server import serve_app
-        from supervisor.api import create_app
 
-        api = await serve_app(lambda: (create_app(supervisor), None), LOOPBACK, port, "CLUSTER_API_PORT")
-        try:
-            await supervisor.run(on_ready)
-        finally:
-            await api.stop()
+async def _supervise(settings: Settings, planned: list[WorkerPlan], chosen: Options, on_ready: Callable[[], None]) -> int:
+    supervisor = Supervisor(planned, chosen, ExitCodes(describe_exit, NEEDS_A_PERSON), partial(plan_more, settings))
+    host, port = settings.text("workers.api_host"), settings.number("workers.api_port")
+    if not port:
+        return await supervisor.run(on_ready)
+    from admin_api.server import serve_app
+    from supervisor.api import create_app
 
-    asyncio.run(main())
-    return Exit.OK
+    check_port(host, port, "CLUSTER_API_PORT")
+    api = await serve_app(lambda: (create_app(supervisor, node_config(settings).admin), None), host, port, "CLUSTER_API_PORT")
+    try:
+        return await supervisor.run(on_ready)
+    finally:
+        await api.stop()

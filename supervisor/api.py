@@ -1,97 +1,92 @@
-"""HTTP interface of the supervisor: state of the workers, metrics of all of them, restart. Listens on loopback only."""
+"""HTTP interface of the supervisor: state, events and metrics of all workers, restart, scaling. Access is as for the admin interface."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Annotated
 
-from fastapi import FastAPI, Response
+from fastapi import FastAPI, Request, Response
 from pydantic import BaseModel, Field
 from starlette.types import ASGIApp
 
 from admin_api.access import Guard
-from admin_api.answers import answer, error
+from admin_api.answers import answer, error, lines
+from admin_api.metrics import CONTENT_TYPE, text_lines
 from broker.config import AdminConfig
-from supervisor.supervisor import BusyError, Supervisor
-from supervisor.worker import Worker, ask
+from supervisor.cluster import ChangeError
+from supervisor.stats import families, stats
+from supervisor.supervisor import Supervisor
 
-_SAMPLE = re.compile(r"^([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? (\S+(?: \S+)?)$")
-_METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+FRESH_S = 1.0
+"""/stats waits so long for new reports. Then it shows the last ones."""
 
 
 class Scale(BaseModel):
     workers: Annotated[int, Field(ge=1, le=256)]
 
 
-def create_app(supervisor: Supervisor) -> ASGIApp:
+def create_app(supervisor: Supervisor, config: AdminConfig) -> ASGIApp:
     app = FastAPI(title="Chronik supervisor", docs_url=None, redoc_url=None, redirect_slashes=False)
 
     @app.get("/stats")
-    async def stats() -> Response:
+    async def show_stats() -> Response:
         """State of all workers."""
-        return answer(supervisor.stats())
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*(worker.heartbeat() for worker in supervisor.workers)), FRESH_S)
+        return answer(stats(supervisor))
 
     @app.get("/health")
     async def health() -> Response:
         """200 while all workers serve clients, else 503 with their names."""
-        down = [worker.failed or f"{worker.name} is not ready" for worker in supervisor.workers if not worker.ready.is_set()]
+        down = [worker.failed or f"{worker.name} is {worker.status}" for worker in supervisor.workers if not worker.ready.is_set()]
         return answer({"status": "unhealthy" if down else "healthy", "reasons": down}, 503 if down else 200)
+
+    @app.get("/events")
+    async def events(after: int = 0) -> Response:
+        """The newest events with an id above `after`, one per line."""
+        return lines([event for event in supervisor.events.recent if event["id"] > after])
 
     @app.get("/metrics")
     async def metrics() -> Response:
         """Metrics of the supervisor, and of all workers with the label `worker`."""
-        found = await asyncio.gather(*(ask(worker.plan.admin_port, "/metrics") for worker in supervisor.workers))
-        texts = {worker.plan.number: one.body for worker, one in zip(supervisor.workers, found, strict=True) if one.status == 200}
-        return Response(describe_workers(supervisor.workers) + merge_metrics(texts.items()), media_type=_METRICS_TYPE)
+        workers = [worker for worker in supervisor.workers if worker.listens]
+        seconds = supervisor.options.limits.answer_s  # a worker that hangs must not make the whole scrape fail
+        found = await asyncio.gather(*(worker.channel.ask("/metrics", timeout_s=seconds) for worker in workers))
+        texts = [(worker.plan.number, one.body) for worker, one in zip(workers, found, strict=True) if one.status == 200]
+        return Response("".join(text_lines(tuple(families(supervisor)))) + merge_metrics(texts), media_type=CONTENT_TYPE)
 
     @app.post("/restart")
     async def restart() -> Response:
         """Restart one worker after the other."""
-        try:
-            supervisor.begin_restart()
-        except BusyError as reason:
-            return error(409, "busy", str(reason), "see /stats")
+        supervisor.begin_restart()
         return answer({"status": "restarting", "workers": len(supervisor.workers)}, 202)
 
     @app.post("/scale")
     async def scale(body: Scale) -> Response:
         """Change the number of workers. A removed worker's replicas move to other brokers first."""
-        try:
-            supervisor.begin_scaling(body.workers)
-        except BusyError as reason:
-            return error(409, "busy", str(reason), "see /stats")
+        supervisor.begin_scaling(body.workers, "requested by POST /scale")
         return answer({"status": "scaling", "from": len(supervisor.workers), "to": body.workers}, 202)
 
-    app.add_middleware(Guard, config=AdminConfig())
+    @app.exception_handler(ChangeError)
+    async def refused(_: Request, reason: ChangeError) -> Response:
+        return error(409, reason.code, str(reason), "see /stats and docs/workers.md")
+
+    app.add_middleware(Guard, config=config)
     return app
-
-
-def describe_workers(workers: Iterable[Worker]) -> str:
-    """Metrics that a worker cannot export, because it may be down."""
-    found = [(worker.plan.number, worker) for worker in workers]
-    families = (
-        ("chronik_worker_up", "gauge", "1 while the worker serves clients.", [(number, int(one.ready.is_set())) for number, one in found]),
-        ("chronik_worker_restarts_total", "counter", "Starts after the first one.", [(number, one.restarts) for number, one in found]),
-        ("chronik_worker_memory_bytes", "gauge", "Memory of the worker.", [(number, one.memory_bytes) for number, one in found]),
-    )
-    return "".join(
-        f"# HELP {name} {text}\n# TYPE {name} {kind}\n" + "".join(f'{name}{{worker="{number}"}} {value}\n' for number, value in values)
-        for name, kind, text, values in families
-    )
 
 
 def merge_metrics(texts: Iterable[tuple[int, str]]) -> str:
     """Join the metrics of several workers. Each sample gets the label `worker`; each family has its description once."""
-    families: dict[str, tuple[dict[str, None], list[str]]] = {}
+    merged: dict[str, tuple[dict[str, None], list[str]]] = {}
     for number, text in texts:
-        descriptions, samples = families.setdefault("", ({}, []))
-        for line in text.splitlines():
+        descriptions, samples = merged.setdefault("", ({}, []))
+        first, only = f'{{worker="{number}",', f'{{worker="{number}"}} '
+        for line in text.split("\n"):  # not `splitlines`: the name of a group may contain other line ends
             if line.startswith("#"):
-                descriptions, samples = families.setdefault(line.split(" ")[2], ({}, []))
+                descriptions, samples = merged.setdefault(line.split(" ")[2], ({}, []))
                 descriptions[line] = None
-            elif found := _SAMPLE.match(line):
-                name, labels, value = found.groups()
-                samples.append(f'{name}{{worker="{number}"{"," + labels if labels else ""}}} {value}')
-    return "".join(f"{line}\n" for descriptions, samples in families.values() for line in (*descriptions, *samples))
+            elif line:
+                samples.append(line.replace("{", first, 1) if "{" in line else line.replace(" ", only, 1))
+    return "".join(f"{line}\n" for descriptions, samples in merged.values() for line in (*descriptions, *samples))

@@ -7,21 +7,74 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
+import msgspec
+
 PERIOD_S, PERIODS = 600.0, 6
 GROWTH_SHARE = 0.1
+CORES_FULL = 0.9
+"""When the workers use this share of all cores, another one does not help."""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """Heartbeat of a worker. Its counters begin at 0 with each `incarnation`."""
+
+    ready: bool = False
+    incarnation: int = -1
+    requests: int = 0
+    cpu_seconds: float = 0.0
+    produce_responses: int = 0
+    produce_seconds: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Averages. `cpu`: share of a core. `response_s` and `queue` are of Produce requests: those of consumers wait on purpose."""
+
+    cpu: float = 0.0
+    response_s: float = 0.0
+    queue: float = 0.0
+
+
+class Meter:
+    """Turns the reports of one worker into its load. `requests`: of all its processes."""
+
+    def __init__(self) -> None:
+        self.requests = 0
+        self.load = Load()
+        self._first = self._last = (0.0, Report())
+
+    def add(self, now_s: float, report: Report) -> None:
+        last = self._last[1]
+        if report.incarnation != last.incarnation:
+            self._first, last = (now_s, report), Report()
+        self.requests += report.requests - last.requests
+        self._last = now_s, report
+
+    def measure(self) -> Load:
+        """The load since the last call. The waiting time per second is the average length of the queue (Little's law)."""
+        (begin_s, first), (end_s, last) = self._first, self._last
+        self._first = self._last
+        seconds, waited_s = max(0.001, end_s - begin_s), last.produce_seconds - first.produce_seconds
+        responses = max(1, last.produce_responses - first.produce_responses)
+        self.load = Load((last.cpu_seconds - first.cpu_seconds) / seconds, waited_s / responses, waited_s / seconds)
+        return self.load
 
 
 @dataclass(frozen=True, slots=True)
 class ScalingRules:
-    """`most`: 0 = the number is changed by operators only. `high`, `low`: average CPU use, as a share of a core. `checks`: health checks in a row.
-    `pause_s`: after a change, because moved partitions need a while to spread the load."""
+    """`most`: 0 = the number is changed by operators only. `high`, `low`: average CPU use, as a share of a core. `response_s`, `queue`: 0 = ignored.
+    `checks`, `checks_down`: health checks in a row. `pause_s`: after a change, because moved partitions need a while to spread the load."""
 
     least: int = 1
     most: int = 0
     high: float = 0.8
     low: float = 0.3
+    response_s: float = 1.0
+    queue: int = 50
     checks: int = 3
+    checks_down: int = 3
     pause_s: float = 300.0
+    cores: float = float("inf")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +84,7 @@ class Decision:
 
 
 class Scaling:
-    """A worker uses at most one core, so its CPU use says how near it is to its limit."""
+    """Adds a worker when one average is above its threshold. Removes one when CPU use is low, and the others would stay below all thresholds."""
 
     def __init__(self, rules: ScalingRules) -> None:
         self._rules = rules
@@ -40,22 +93,37 @@ class Scaling:
         self._direction = self._checks = 0
         self._quiet_until_s = 0.0
 
-    def decide(self, now_s: float, shares: Sequence[float]) -> Decision | None:
-        """Call it after each health check. `shares`: CPU use of each worker since the last one."""
-        rules, count = self._rules, len(shares)
-        used = sum(shares)
-        direction = 1 if used > rules.high * count else -1 if used < min(rules.low * count, rules.high * (count - 1)) else 0
+    def decide(self, now_s: float, loads: Sequence[Load]) -> Decision | None:
+        """Call it after each health check, with the load of each worker since the last one."""
+        rules, count = self._rules, len(loads)
+        used = sum(load.cpu for load in loads)
+        direction = 0
+        if reason := self._overload(loads, count):
+            direction = int(count < rules.most and used < CORES_FULL * rules.cores)
+        elif rules.most and count > max(rules.least, self._needed) and used < rules.low * count and not self._overload(loads, count - 1):
+            direction, reason = -1, f"they used {used / count:.0%} of a core on average, less than {rules.low:.0%}"
         self._checks = self._checks + 1 if direction == self._direction else 1
         self._direction = direction
-        wanted = count + direction
-        if not direction or self._checks < rules.checks or now_s < self._quiet_until_s:
+        if not direction or self._checks < (rules.checks if direction > 0 else rules.checks_down) or now_s < self._quiet_until_s:
             return None
-        if not max(rules.least, self._needed) <= wanted <= rules.most:
-            return None
-        self._quiet_until_s = now_s + rules.pause_s
-        side, limit = ("more", rules.high) if direction > 0 else ("less", rules.low)
-        average = f"they used {used / count:.0%} of a core on average, {side} than {limit:.0%}, in {self._checks} checks"
-        return Decision(wanted, f"changing from {count} to {wanted} workers: {average}")
+        decision = Decision(count + direction, f"{reason}, in {self._checks} checks")
+        self.pause(now_s)
+        return decision
+
+    def _overload(self, loads: Sequence[Load], count: int) -> str:
+        """The threshold that `count` workers exceed when they share `loads`; "" if none."""
+        rules = self._rules
+        if (cpu := sum(load.cpu for load in loads) / count) > rules.high:
+            return f"they used {cpu:.0%} of a core on average, more than {rules.high:.0%}"
+        if 0 < rules.response_s < (seconds := sum(load.response_s for load in loads) / count):
+            return f"their response time was {seconds * 1000:.0f} ms on average, more than {rules.response_s * 1000:.0f} ms"
+        if 0 < rules.queue < (queue := sum(load.queue for load in loads) / count):
+            return f"their queue length was {queue:.0f} requests on average, more than {rules.queue}"
+        return ""
+
+    def pause(self, now_s: float) -> None:
+        """Begin the cool-down, also after a change by an operator."""
+        self._quiet_until_s, self._checks = now_s + self._rules.pause_s, 0
 
     def refused(self, workers: int) -> None:
         """The cluster needs so many workers of this machine. Do not try again to remove one."""

@@ -7,14 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import logging
 import os
+import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
+
+log = logging.getLogger("chronik_server")
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,10 +29,12 @@ class WorkerPlan:
     number: int
     broker_id: int
     kafka_port: int
-    admin_port: int
+    socket: Path
     data_dir: Path
     command: Sequence[str]
     environment: Mapping[str, str]
+    other_dirs: Sequence[Path] = ()
+    """Its snapshots, if they are outside `data_dir`."""
 
     @property
     def lock_file(self) -> Path:
@@ -45,6 +52,20 @@ def running_pid(plan: WorkerPlan) -> int:
     except OSError:
         return 0
     return 0
+
+
+def remove_files(plan: WorkerPlan, drained: bool) -> None:
+    """Remove the directories of a stopped worker. Unless it is known to be `drained`, they are only renamed."""
+    plan.socket.unlink(missing_ok=True)
+    for directory in (*plan.other_dirs, plan.data_dir):
+        if directory.exists():
+            aside = directory.rename(f"{directory}.removed-{time.time_ns()}")  # a half deleted directory must not look like a worker's
+            if drained:
+                shutil.rmtree(aside)
+            else:
+                log.warning(
+                    "broker %d is not a member of the cluster; its files are now in %s. Delete them if nothing is missing", plan.broker_id, aside
+                )
 
 
 class WorkerProcess:
@@ -74,7 +95,9 @@ class WorkerProcess:
 
     @property
     def exit_code(self) -> int | None:
-        return self._child.returncode if self._child is not None else None
+        """As in a shell: 128 + the number of the signal that has killed the process."""
+        code = self._child.returncode if self._child is not None else None
+        return 128 - code if code is not None and code < 0 else code
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal, if the process still runs. The pidfd never means another process that got the same pid."""
@@ -101,11 +124,3 @@ class WorkerProcess:
             return int(psutil.Process(self.pid).memory_info().rss)
         except psutil.Error:
             return 0
-
-    def cpu_seconds(self) -> float:
-        """CPU time since the start; 0 if the process has ended."""
-        try:
-            used = psutil.Process(self.pid).cpu_times()
-        except psutil.Error:
-            return 0.0
-        return float(used.user + used.system)

@@ -6,89 +6,119 @@ If this process ends without stopping them, the workers continue, and the next s
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-import os
-import shutil
 import signal
-from collections.abc import Callable, Coroutine, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from supervisor.cluster import ChangeError, Cluster
+from supervisor.events import Events
 from supervisor.load import Scaling, ScalingRules
-from supervisor.process import WorkerPlan
-from supervisor.worker import Limits, Worker, ask
+from supervisor.memory import Excess, MemoryGuard, MemoryRules
+from supervisor.process import WorkerPlan, remove_files
+from supervisor.worker import ExitCodes, Limits, Worker
 
 log = logging.getLogger("chronik_server")
 
-MEMORY_WARNING_SHARE = 0.85
-TASK_POLL_S = 0.5
-SAFE_S, SAFE_POLL_S = 300.0, 0.5
-"""How long a rolling restart waits for a healthy cluster before the next worker."""
+PlanMore = Callable[[int, int], Sequence[WorkerPlan]]
+"""Plans of the workers from the first number to below the second. Raises ChangeError if the machine lacks memory or ports for them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """`log_stats_s`: how often one line with statistics is logged; 0 = never."""
+    """`wait_s`: how long a change waits for a healthy cluster or a ready worker. `move_s`: for moves of partitions."""
 
     limits: Limits = field(default_factory=Limits)
-    check_s: float = 30.0
-    log_stats_s: float = 0.0
+    memory: MemoryRules = field(default_factory=MemoryRules)
     scaling: ScalingRules = field(default_factory=ScalingRules)
-
-
-class BusyError(Exception):
-    """Workers are being changed already."""
+    check_s: float = 30.0
+    heartbeat_s: float = 30.0
+    log_stats: bool = False
+    wait_s: float = 300.0
+    move_s: float = 21_600.0
 
 
 class Supervisor:
-    """Invariant: `workers` are in the order of their numbers, without gaps. Only one task at a time changes them; it holds `_changing`.
+    """Invariant: `workers` are in the order of their numbers, without gaps. One task at a time changes them; `change` describes it, else is ""."""
 
-    `plan`: makes the plan of a further worker.
-    """
-
-    def __init__(self, plans: Sequence[WorkerPlan], options: Options, describe_exit: Callable[[int], str], plan: Callable[[int], WorkerPlan]) -> None:
-        self.workers = [Worker(one, options.limits, describe_exit) for one in plans]
+    def __init__(self, plans: Sequence[WorkerPlan], options: Options, exits: ExitCodes, plan_more: PlanMore) -> None:
+        self.events = Events()
+        self.workers = [Worker(one, options.limits, exits, self.events) for one in plans]
+        self.options = options
+        self.change = ""
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
-        self._options = options
-        self._describe_exit = describe_exit
-        self._plan = plan
+        self._exits, self._plan_more = exits, plan_more
         self._stop = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._runs: dict[Worker, asyncio.Task[None]] = {}
         self._error: BaseException | None = None
-        self._changing = asyncio.Lock()
+        self._exit_code = 0
+        self._cluster = Cluster(self.workers, options.wait_s, options.move_s)
         self._scaling = Scaling(options.scaling)
+        self._removed: Counter[str] = Counter()
 
-    async def run(self, on_ready: Callable[[], None]) -> None:
-        """Run until SIGTERM or SIGINT, then stop all workers. SIGUSR2 restarts them one after the other. `on_ready`: called once, when all serve."""
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stop.set)
-        loop.add_signal_handler(signal.SIGUSR2, self._restart_on_signal)
+    @property
+    def uptime_s(self) -> float:
+        return self._now() - self._started
+
+    def totals(self) -> Counter[str]:
+        """Requests, restarts and crashes, also of workers that were removed."""
+        return sum(map(_counts, self.workers), self._removed)
+
+    async def run(self, on_ready: Callable[[], None]) -> int:
+        """Run until SIGTERM or SIGINT, then stop all workers; returns the exit code. `on_ready`: called once, when all serve."""
+        self._handle_signals()
         for worker in self.workers:
             self._runs[worker] = self._spawn(worker.run())
-        self._spawn(self._watch())
-        self._spawn(self._report_ready(on_ready))
-        if self._options.log_stats_s:
-            self._spawn(self._log_stats())
+        for work in (self._watch(), self._heartbeats(), self._report_ready(on_ready)):
+            self._spawn(work)
         await self._stop.wait()
-        log.info("stopping %d workers", len(self.workers))
+        self.change = "stopping"
         for task in self._tasks.difference(self._runs.values()):
             task.cancel()
+        if self._error is not None:
+            raise self._error  # the workers continue
+        log.info("stopping %d workers", len(self.workers))
         await asyncio.gather(*(worker.stop() for worker in self.workers))
         await asyncio.gather(*self._runs.values(), return_exceptions=True)
-        if self._error is not None:
-            raise self._error
+        return self._exit_code
+
+    def stop(self) -> None:
+        self._stop.set()
+
+    def _handle_signals(self) -> None:
+        actions: dict[signal.Signals, Callable[[], None]] = {
+            signal.SIGTERM: self.stop,
+            signal.SIGINT: self.stop,
+            signal.SIGUSR2: self.begin_restart,
+            signal.SIGTTIN: lambda: self.begin_scaling(len(self.workers) + 1, "SIGTTIN received"),
+            signal.SIGTTOU: lambda: self.begin_scaling(len(self.workers) - 1, "SIGTTOU received"),
+        }
+
+        def act(number: signal.Signals) -> None:
+            try:
+                actions[number]()
+            except ChangeError as error:
+                log.warning("%s ignored: %s", number.name, error)
+
+        for number in actions:
+            asyncio.get_running_loop().add_signal_handler(number, act, number)
 
     async def _report_ready(self, on_ready: Callable[[], None]) -> None:
-        for worker in self.workers:
-            await worker.ready.wait()
-        on_ready()
+        """Workers that stay down are not waited for. If no worker can start, the supervisor ends with their exit code."""
+        while waiting := [worker for worker in self.workers if not worker.ready.is_set() and not worker.failed]:
+            await waiting[0].wait_ready(self.options.wait_s)
+        if all(worker.failed for worker in self.workers):
+            self._exit_code = self.workers[0].exit_code or 1
+            self.stop()
+        else:
+            on_ready()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` in the background. An unexpected error of it stops the supervisor."""
+        """Run `work` in the background. An unexpected error of it ends the supervisor."""
 
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
@@ -101,163 +131,141 @@ class Supervisor:
         task.add_done_callback(ended)
         return task
 
-    def _restart_on_signal(self) -> None:
-        try:
-            self.begin_restart()
-        except BusyError as error:
-            log.warning("SIGUSR2 ignored: %s", error)
+    # -- changes --------------------------------------------------------------------------------------------------
+
+    def _begin(self, what: str, reason: str, work: Callable[[], Awaitable[None]]) -> None:
+        """`change` is set before the task runs, so a second request in the same turn of the loop is refused."""
+
+        async def run() -> None:
+            try:
+                await work()
+            except ChangeError as error:
+                self.events.add("error", f"{what} has stopped: {error}", code=error.code)
+            self._scaling.pause(self._now())
+            self.change = ""
+
+        self._check_idle()
+        self.change = what
+        log.info("%s: %s", what, reason)
+        self._spawn(run())
 
     def _check_idle(self) -> None:
-        if self._changing.locked():
-            raise BusyError("workers are being restarted, added or removed; try again when that is done")
+        if self.change:
+            raise ChangeError("busy", f"the supervisor is {self.change}; try again when that is done")
 
     def begin_restart(self) -> None:
-        """Start a rolling restart. Raises BusyError."""
-        self._check_idle()
-        self._spawn(self._restart_all())
+        """Start a rolling restart. Raises ChangeError."""
+        self._begin(f"restarting {len(self.workers)} workers", "one after the other", self._restart_all)
 
-    def begin_scaling(self, number: int) -> None:
-        """Start or remove workers until there are `number`. New ones get their share of the partitions. Raises BusyError."""
+    def begin_scaling(self, number: int, reason: str) -> None:
+        """Start or remove workers until there are `number`. Raises ChangeError."""
         self._check_idle()
-        self._spawn(self._scale(number))
+        rules, before = self.options.scaling, len(self.workers)
+        if number < rules.least:
+            raise ChangeError("limit", f"{number} workers are fewer than workers.min ({rules.least})")
+        if rules.most and number > max(rules.most, before):
+            raise ChangeError("limit", f"{number} workers are more than workers.max ({rules.most})")
+        plans = self._plan_more(before, number) if number > before else ()
 
-    async def _scale(self, number: int) -> None:
-        async with self._changing:
-            grows = len(self.workers) < number
-            while len(self.workers) < number:
-                worker = Worker(self._plan(len(self.workers)), self._options.limits, self._describe_exit)
-                self.workers.append(worker)
-                self._runs[worker] = self._spawn(worker.run())
-                await worker.ready.wait()
-            if grows and (reason := await self._run_task("/admin/cluster/rebalance", {})):
-                log.warning("the new workers get no partitions of others: %s; see `kraft-ctl rebalance`", reason)
+        async def scale() -> None:
+            if plans:
+                await self._add(plans)
             while len(self.workers) > number:
-                worker = self.workers[-1]
-                worker.wanted = False  # its process ends when its broker is removed
-                if not await self._decommission(worker):
-                    worker.wanted = True
-                    self._scaling.refused(len(self.workers))
-                    return
-                await worker.stop()
-                await self._runs.pop(worker)
-                await asyncio.to_thread(shutil.rmtree, worker.plan.data_dir)
-                self.workers.pop()
-                log.info("%s removed; %d workers remain", worker.name, len(self.workers))
+                await self._remove(self.workers[-1])
+            self.events.add("scaled", f"scaled from {before} to {number} workers", **{"from": before, "to": number, "reason": reason})
 
-    async def _decommission(self, worker: Worker) -> bool:
-        """Move all replicas of a worker to other brokers, and remove it from the cluster. False, with a log line, if that fails."""
+        self._begin(f"changing from {before} to {number} workers", reason, scale)
+
+    async def _add(self, plans: Sequence[WorkerPlan]) -> None:
+        for plan in plans:
+            worker = Worker(plan, self.options.limits, self._exits, self.events)
+            self.workers.append(worker)
+            self._runs[worker] = self._spawn(worker.run())
+            await self._wait_ready(worker)
+        await self._cluster.rebalance()
+
+    async def _remove(self, worker: Worker) -> None:
+        """Until its broker is removed, the worker is restarted after a crash like any other: it may have the only replica of a partition."""
         log.info("moving all replicas of %s (broker %d) to other brokers", worker.name, worker.plan.broker_id)
-        reason = await self._run_task("/admin/cluster/decommission", {"node_id": worker.plan.broker_id})
-        if reason:
-            log.error("%s stays: %s", worker.name, reason)
-        return not reason
+        worker.leaving = drained = True
+        try:
+            await self._cluster.decommission(worker)
+        except ChangeError as error:
+            worker.leaving = drained = False
+            if error.code == "too_few_nodes":
+                self._scaling.refused(len(self.workers))
+            if error.code != "not_found":  # it has never joined, or was removed earlier
+                raise ChangeError(error.code, f"{worker.name} stays: {error}") from error
+        await worker.stop()
+        await self._runs.pop(worker)
+        self._removed += _counts(self.workers.pop())
+        try:
+            await asyncio.to_thread(remove_files, worker.plan, drained)
+        except OSError as error:
+            raise ChangeError("files", f"{worker.name} is removed, but its files are not: {error}; delete them") from error
+        log.info("%s removed; %d workers remain", worker.name, len(self.workers))
 
-    async def _run_task(self, path: str, content: object) -> str:
-        """Start long work of the cluster, and wait for its end. Returns the reason if it fails, else ""."""
-        port = self.workers[0].plan.admin_port
-        answer = await ask(port, path, method="POST", content=content)
-        while answer.status in (200, 202):
-            task = json.loads(answer.body)
-            if task["state"] == "done":
-                return ""
-            if task["state"] != "running":
-                break
-            await asyncio.sleep(TASK_POLL_S)
-            answer = await ask(port, f"/admin/tasks/{task['id']}")
-        return str(json.loads(answer.body).get("message")) if answer.body else "worker 0 does not respond"
+    async def _wait_ready(self, worker: Worker) -> None:
+        if not await worker.wait_ready(self.options.wait_s):
+            raise ChangeError("not_ready", worker.failed or f"{worker.name} has not become ready; see its lines in the log")
 
     async def _restart_all(self) -> None:
-        """Restart one worker after the other, each when the cluster is healthy, so that partitions with three replicas stay available."""
-        async with self._changing:
-            log.info("restarting %d workers, one after the other", len(self.workers))
-            for worker in self.workers:
-                if not worker.failed and not await self._wait_healthy(worker):
-                    return
+        """Workers that are down start first, and together: the cluster is not healthy without them, and they may need each other."""
+        down = [worker for worker in self.workers if not worker.pid]
+        for worker in down:
+            await worker.restart()
+        for worker in down:
+            await self._wait_ready(worker)
+        for worker in self.workers:
+            if worker not in down:
+                await self._cluster.wait_healthy()
                 await worker.restart()
-            log.info("all %d workers are restarted", len(self.workers))
+                await self._wait_ready(worker)
+        log.info("all %d workers are restarted", len(self.workers))
 
-    async def _wait_healthy(self, worker: Worker) -> bool:
-        """Wait until the cluster can do without `worker`. False, with a log line, if that takes too long."""
-        end, why = self._now() + SAFE_S, "it does not respond"
-        while self._now() < end:
-            answer = await ask(worker.plan.admin_port, "/health")
-            if answer.status:
-                found = json.loads(answer.body)
-                if found["status"] == "healthy":
-                    return True
-                why = "; ".join(str(problem.get("reason", "")) for problem in found.get("problems", ())) or found["status"]
-            await asyncio.sleep(SAFE_POLL_S)
-        log.error("the rolling restart stops before %s, because the cluster is not healthy: %s", worker.name, why)
-        return False
+    async def _free_memory(self, excess: Excess) -> None:
+        pid = excess.worker.pid
+        try:
+            await self._cluster.wait_healthy()
+        except ChangeError as error:
+            if not excess.urgent:
+                raise
+            log.warning("%s is restarted although %s", excess.worker.name, error)
+        if excess.worker.pid == pid:
+            await excess.worker.restart()
+            await self._wait_ready(excess.worker)
+
+    # -- periodic work --------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
-        """Check all workers regularly. Never returns."""
+        """Check health, memory and load. Never returns."""
+        memory = MemoryGuard(self.options.memory)
         while True:
-            await asyncio.sleep(self._options.check_s)
+            await asyncio.sleep(self.options.check_s)
             await asyncio.gather(*(worker.check() for worker in self.workers))
-            for worker in self.workers:
-                self._check_memory(worker)
-                worker.check_growth()
-            self._check_load()
+            self._react(memory.check(self._now(), self.workers))
 
-    def _check_load(self) -> None:
-        """Add or remove a worker, if the load says so and all workers serve."""
-        shares = [worker.cpu_share() for worker in self.workers]
-        if self._changing.locked() or not all(worker.ready.is_set() for worker in self.workers):
+    def _react(self, excess: Excess | None) -> None:
+        loads = [worker.meter.measure() for worker in self.workers]
+        if self.change:
             return
-        decision = self._scaling.decide(self._now(), shares)
-        if decision is not None:
-            log.info("%s", decision.reason)
-            self.begin_scaling(decision.workers)
+        if excess is not None and excess.worker.listens:
+            self._begin(f"restarting {excess.worker.name}", f"memory is critical: {excess.reason}", lambda: self._free_memory(excess))
+        elif all(worker.ready.is_set() for worker in self.workers) and (decision := self._scaling.decide(self._now(), loads)):
+            try:
+                self.begin_scaling(decision.workers, decision.reason)
+            except ChangeError as error:
+                self.events.add("error", f"no worker is added although {decision.reason}: {error}", code=error.code)
 
-    def _check_memory(self, worker: Worker) -> None:
-        used, limit = worker.memory_bytes, self._options.limits.memory_bytes
-        if used <= limit * MEMORY_WARNING_SHARE:
-            return
-        log.warning("%s uses %d MB of memory, its limit is %d MB", worker.name, used >> 20, limit >> 20)
-        if used > limit and not self._changing.locked():
-            self._spawn(self._restart_one(worker))
-
-    async def _restart_one(self, worker: Worker) -> None:
-        async with self._changing:
-            if await self._wait_healthy(worker):
-                log.warning("restarting %s, because it exceeds its memory limit", worker.name)
-                await worker.restart()
-
-    async def _log_stats(self) -> None:
+    async def _heartbeats(self) -> None:
         while True:
-            await asyncio.sleep(self._options.log_stats_s)
-            stats = self.stats()
-            cluster, master = stats["cluster"], stats["master"]
-            text = "[Cluster Stats] workers: %d, healthy: %d, restarts: %d, crashes: %d"
-            log.info(text, cluster["numWorkers"], cluster["healthyWorkers"], master["totalRestarts"], master["totalCrashes"])
+            await asyncio.sleep(self.options.heartbeat_s)
+            await asyncio.gather(*(worker.heartbeat() for worker in self.workers))
+            if self.options.log_stats:
+                totals, healthy = self.totals(), sum(worker.ready.is_set() for worker in self.workers)
+                text = "[Cluster Stats] { workers: %d, healthy: %d, requests: %d, restarts: %d, crashes: %d }"
+                log.info(text, len(self.workers), healthy, totals["requests"], totals["restarts"], totals["crashes"])
 
-    def stats(self) -> dict[str, Any]:
-        """State of all workers. Times are in milliseconds."""
-        workers = [
-            {
-                "id": worker.plan.number,
-                "pid": worker.pid,
-                "brokerId": worker.plan.broker_id,
-                "healthy": worker.ready.is_set(),
-                "uptime": round(worker.uptime_s * 1000),
-                "restarts": worker.restarts,
-                "memoryMB": worker.memory_bytes >> 20,
-                "lastHealthCheck": worker.checked.strftime("%Y-%m-%dT%H:%M:%SZ") if worker.checked else None,
-            }
-            for worker in self.workers
-        ]
-        return {
-            "master": {
-                "pid": os.getpid(),
-                "uptime": round((self._now() - self._started) * 1000),
-                "totalRestarts": sum(worker.restarts for worker in self.workers),
-                "totalCrashes": sum(worker.crashes for worker in self.workers),
-            },
-            "cluster": {
-                "numWorkers": len(self.workers),
-                "activeWorkers": sum(worker.pid > 0 for worker in self.workers),
-                "healthyWorkers": sum(worker.ready.is_set() for worker in self.workers),
-            },
-            "workers": workers,
-        }
+
+def _counts(worker: Worker) -> Counter[str]:
+    return Counter(requests=worker.meter.requests, restarts=worker.restarts, crashes=worker.crashes)

@@ -3,92 +3,80 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import signal
-import urllib.error
-import urllib.request
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
-from datetime import UTC, datetime
+from dataclasses import dataclass, field
 
-from supervisor.load import Growth
+import msgspec
+
+from admin_api.local import CONNECTION, Answer, MessageLimits
+from supervisor.channel import Channel
+from supervisor.events import Events, Kind, timestamp
+from supervisor.load import Meter, Report
 from supervisor.process import WorkerPlan, WorkerProcess, running_pid
 
 log = logging.getLogger("chronik_server")
 
-READY_POLL_S = 0.2
-ANSWER_S = 5.0
-MISSES_MAX = 2
-"""A worker that does not answer so many health checks in a row is killed."""
+REPORT = "/admin/node/load"
+POLL_S, POLL_S_MAX = 0.05, 3.0
 RESTART_S_MAX = 60.0
-CRASHES_MAX, CRASHES_WINDOW_S = 10, 3600.0
-"""After so many crashes in this time a worker stays down, until an operator restarts it."""
+CRASHES_WINDOW_S = 3600.0
+LEAVING_S = 3.0
+"""A removed broker exits a moment before the supervisor learns of the removal. That is no crash."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`restart_s`: pause after the first crash; it doubles with each further one. `stop_s`: time to stop after SIGTERM."""
-
     restart_s: float = 5.0
+    """Pause after the first crash; it doubles with each further one."""
+    crashes: int = 10
+    """After so many crashes in CRASHES_WINDOW_S a worker stays down, until an operator restarts it."""
     stop_s: float = 30.0
-    memory_bytes: int = 1 << 30
+    answer_s: float = 5.0
+    misses: int = 2
+    """A worker that does not answer so many health checks in a row, each within `answer_s`, is killed."""
+    grace_s: float = 120.0
+    """Health checks begin when a process is ready, or after this time."""
+    messages: MessageLimits = field(default_factory=MessageLimits)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """Response of a worker's admin interface. Status 0: none."""
+class ExitCodes:
+    """`final`: codes that need a person. After a failed fsync, a restart could hide lost data (docs/adr/0005-fsync-failure.md)."""
 
-    status: int
-    body: str = ""
-
-
-async def ask(port: int, path: str, seconds: float = ANSWER_S, method: str = "GET", content: object = None) -> Answer:
-    """One request to the admin interface of a worker of this machine."""
-
-    def run() -> Answer:
-        data = json.dumps(content).encode() if content is not None else None
-        request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, {"Content-Type": "application/json"}, method=method)
-        try:
-            with urllib.request.urlopen(request, timeout=seconds) as response:
-                return Answer(response.status, response.read().decode())
-        except urllib.error.HTTPError as error:
-            return Answer(error.code, error.read().decode())
-        except (OSError, ValueError):
-            return Answer(0)
-
-    return await asyncio.to_thread(run)
+    describe: Callable[[int], str]
+    final: frozenset[int] = frozenset()
 
 
 class Worker:
-    """`run` owns the process; all other methods only send it signals. Invariant: `ready` is set while the running process serves clients.
+    """`run` owns the process; all other methods only send it signals. `ready` is set while its last report says that it serves clients.
 
-    `wanted`: whether the process is started again when it ends.
+    `failed`: why it stays down. `leaving`: its broker is being removed from the cluster.
     """
 
-    def __init__(self, plan: WorkerPlan, limits: Limits, describe_exit: Callable[[int], str]) -> None:
+    def __init__(self, plan: WorkerPlan, limits: Limits, exits: ExitCodes, events: Events) -> None:
         self.plan = plan
+        self.name = f"worker {plan.number}"
         self.ready = asyncio.Event()
-        self.restarts = self.crashes = self.requests = 0
-        self.checked: datetime | None = None
+        self.channel = Channel(self.name, plan.socket, limits.messages)
+        self.meter = Meter()
+        self.restarts = self.crashes = 0
+        self.checked: str | None = None
         self.failed = ""
-        self._limits = limits
-        self._describe_exit = describe_exit
+        self.exit_code: int | None = None
+        self.leaving = False
+        self._limits, self._exits, self._events = limits, exits, events
         self._process: WorkerProcess | None = None
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
-        self._recent: deque[float] = deque(maxlen=CRASHES_MAX)
+        self._recent: deque[float] = deque()
         self._misses = 0
-        self._growth = Growth(limits.memory_bytes)
-        self._measured_s, self._used_s = self._started, 0.0
-        self.wanted = True
-        self._recycled = False
+        self._grace_s = limits.grace_s
+        self._starting = self._wanted = True
+        self._stopping = False
         self._wake = asyncio.Event()
-
-    @property
-    def name(self) -> str:
-        return f"worker {self.plan.number}"
 
     @property
     def pid(self) -> int:
@@ -102,29 +90,45 @@ class Worker:
     def memory_bytes(self) -> int:
         return self._process.memory_bytes() if self._process is not None else 0
 
-    def cpu_share(self) -> float:
-        """CPU use since the last call, as a share of one core."""
-        now, used = self._now(), self._process.cpu_seconds() if self._process is not None else 0.0
-        share = max(0.0, used - self._used_s) / max(0.001, now - self._measured_s)
-        self._measured_s, self._used_s = now, used
-        return share
+    @property
+    def status(self) -> str:
+        if self._process is None:
+            return "failed" if self.failed else "down"
+        if self._stopping or self._starting:
+            return "stopping" if self._stopping else "starting"
+        return "unhealthy" if not self.ready.is_set() else "leaving" if self.leaving else "ready"
 
-    def check_growth(self) -> None:
-        """Warn if the process seems to lose memory."""
-        if self._process is not None and (text := self._growth.add(self._now(), self.memory_bytes)):
-            log.warning("%s may have a memory leak: %s; it is restarted at %d MB", self.name, text, self._limits.memory_bytes >> 20)
+    @property
+    def listens(self) -> bool:
+        """Whether a message should get a response."""
+        return self._process is not None and not self._starting and not self._stopping
+
+    def _event(self, kind: Kind, message: str, **details: object) -> None:
+        self._events.add(kind, message, **{"workerId": self.plan.number, "pid": self.pid, **details})
 
     async def run(self) -> None:
         """Keep the process running until `stop`."""
-        while self.wanted:
-            process = self._process = self._take_over() or WorkerProcess.start(self.plan)
-            self._started, self._misses, self._recycled = self._now(), 0, False
-            self._growth = Growth(self._limits.memory_bytes)
-            await self._watch(process)
-            self.ready.clear()
-            self._process = None
-            if self.wanted and not self._recycled:
-                await self._pause_after_crash(process)
+        while self._wanted:
+            self._stopping, self.exit_code = False, None
+            self._wake.clear()
+            try:
+                self._process = self._take_over() or self._start()
+            except OSError as error:
+                reason = f"{self.name} cannot be started: {error}"
+            else:
+                reason = await self._watch(self._process)
+            if self.leaving:
+                await _wait(self._wake, LEAVING_S)
+            if self._wanted and not self._stopping:
+                await self._pause_after_crash(reason)
+            if self._wanted:
+                self.restarts += 1
+                self._event("restart", f"starting {self.name} again")
+
+    def _start(self) -> WorkerProcess:
+        process = WorkerProcess.start(self.plan)
+        self._event("started", f"{self.name} started (pid {process.pid})", pid=process.pid)
+        return process
 
     def _take_over(self) -> WorkerProcess | None:
         """The process that another supervisor has started, if it still runs."""
@@ -137,81 +141,118 @@ class Worker:
             log.info("%s runs already (pid %d); this supervisor watches it from now on", self.name, pid)
         return found
 
-    async def _watch(self, process: WorkerProcess) -> None:
-        """Wait until the process is ready, then until it ends."""
-        while not process.ended.is_set():
-            if (await ask(self.plan.admin_port, "/health/ready")).status == 200:
-                self.ready.set()
-                log.info("%s ready after %.1f s (broker %d, port %d)", self.name, self.uptime_s, self.plan.broker_id, self.plan.kafka_port)
-                break
-            await _wait(process.ended, READY_POLL_S)
-        await process.ended.wait()
+    def _begin_grace(self) -> None:
+        self._started, self._misses, self._starting = self._now(), 0, True
+        self.ready.clear()
 
-    async def _pause_after_crash(self, process: WorkerProcess) -> None:
-        """Log why the process ended, and wait longer after each crash. After too many, wait for an operator."""
+    async def _watch(self, process: WorkerProcess) -> str:
+        """Ask the process often while it is not ready. Returns when it has ended, with a description."""
+        self._begin_grace()
+        while not process.ended.is_set():
+            if not self.ready.is_set():
+                self._note(process, await self.channel.probe(REPORT, self._limits.answer_s))
+            await _wait(process.ended, POLL_S_MAX if self.ready.is_set() else min(POLL_S + self.uptime_s / 10, POLL_S_MAX))
+        code = self.exit_code = process.exit_code
+        reason = self._exits.describe(code) if code is not None else "exit code unknown: another supervisor had started it"
+        text = f"{self.name} (pid {process.pid}) exited"
+        self._event("exit", f"{text} after {self.uptime_s:.0f} s", code=code, uptime=round(self.uptime_s * 1000))
+        self.ready.clear()
+        self._process = None
+        return f"{text}: {reason}"
+
+    def _note(self, process: WorkerProcess, answer: Answer) -> None:
+        """Use a report, unless its process has been stopped meanwhile."""
+        if answer.status != 200 or process.ended.is_set() or self._stopping:
+            return
+        report = msgspec.json.decode(answer.body, type=Report)
+        self.meter.add(self._now(), report)
+        self.checked = timestamp()
+        if not report.ready:
+            self.ready.clear()
+            return
+        self.ready.set()
+        if self._starting:
+            self._starting, self._grace_s = False, self._limits.grace_s
+            self._event("ready", f"{self.name} ready after {self.uptime_s:.1f} s (broker {self.plan.broker_id}, port {self.plan.kafka_port})")
+
+    async def _pause_after_crash(self, reason: str) -> None:
+        """Wait longer after each crash. After too many, wait for an operator."""
         self.crashes += 1
         now = self._now()
         while self._recent and now - self._recent[0] > CRASHES_WINDOW_S:
             self._recent.popleft()
         self._recent.append(now)
-        code = process.exit_code
-        reason = self._describe_exit(code) if code is not None else "exit code unknown: another supervisor had started it"
-        seconds = min(self._limits.restart_s * 2 ** (len(self._recent) - 1), RESTART_S_MAX)
-        if len(self._recent) < CRASHES_MAX:
-            log.error("%s (pid %d) exited: %s; starting it again in %.0f s", self.name, process.pid, reason, seconds)
+        # The process of an earlier supervisor may have locked the directory first. It is taken over next.
+        final = self.exit_code in self._exits.final and not running_pid(self.plan)
+        if not final and len(self._recent) < self._limits.crashes:
+            seconds = min(self._limits.restart_s * 2 ** (len(self._recent) - 1), max(RESTART_S_MAX, self._limits.restart_s))
+            self._event("error", f"{reason}; starting it again in {seconds:.0f} s")
             await _wait(self._wake, seconds)
-        else:
-            self.failed = f"{self.name} exited {CRASHES_MAX} times within {CRASHES_WINDOW_S / 60:.0f} minutes, last: {reason}"
-            log.error("%s; it stays down. Remove the cause, then send SIGUSR2 to this process", self.failed)
-            await self._wake.wait()
-            self._recent.clear()
-            self.failed = ""
-        self._wake.clear()
-        self.restarts += 1
+            return
+        self.failed = reason if final else f"{reason}; {len(self._recent)} crashes within {CRASHES_WINDOW_S / 60:.0f} minutes"
+        self._event("error", f"{self.failed}; it stays down. Remove the cause, then send SIGUSR2 to this process")
+        await self._wake.wait()
+        self._recent.clear()
 
-    async def check(self) -> bool:
-        """One health check. A process that does not answer MISSES_MAX checks in a row is killed; `run` starts it again."""
+    async def heartbeat(self) -> None:
+        """Get a new report. A failure is counted, and has no other effect."""
         process = self._process
-        if process is None or not self.ready.is_set():
-            return False
-        answer = await ask(self.plan.admin_port, "/health/live")
-        self.checked = datetime.now(UTC)
-        if answer.status == 200:
+        if process is not None and self.listens:
+            self._note(process, await self.channel.ask(REPORT))
+
+    async def check(self) -> None:
+        """One health check. Any response counts: a restart does not help a worker that waits for its cluster, or has a full disk."""
+        process = self._process
+        if process is None or self._stopping or (self._starting and self.uptime_s < self._grace_s):
+            return
+        answer = await self.channel.ask(REPORT, timeout_s=self._limits.answer_s)
+        self._note(process, answer)
+        if answer.status or process.ended.is_set() or self.status == "stopping":
             self._misses = 0
-            return True
+        elif answer.error == CONNECTION and not self._starting:
+            self._begin_grace()  # it has closed its socket: `kraft-ctl rolling-restart` restarts it in the same process
+        else:
+            self._missed(process)
+
+    def _missed(self, process: WorkerProcess) -> None:
         self._misses += 1
         log.warning("%s (pid %d) did not answer a health check, %d in a row", self.name, process.pid, self._misses)
-        if self._misses >= MISSES_MAX:
-            log.error("%s (pid %d) hangs; killing it", self.name, process.pid)
-            process.send(signal.SIGKILL)
-        return False
+        if self._misses < self._limits.misses:
+            return
+        text = f"{self.name} (pid {process.pid}) hangs; killing it"
+        if self._starting:
+            self._grace_s *= 2  # a long recovery must end at some time
+            text = f"Worker failed to start within timeout: {text}. The next start has {self._grace_s:g} s; see workers.grace_period_ms"
+        self._event("error", text)
+        self.ready.clear()
+        process.send(signal.SIGKILL)
+
+    async def wait_ready(self, seconds: float) -> bool:
+        """False if the worker stays down, or is not ready `seconds` after its grace period."""
+        end = self._now() + self._grace_s + seconds
+        while not self.ready.is_set() and not self.failed and self._now() < end:
+            await _wait(self.ready, 5 * POLL_S)
+        return self.ready.is_set()
 
     async def restart(self) -> None:
-        """Stop the process gracefully, which transfers its leaderships, and wait until its successor is ready."""
-        process = self._process
-        if process is None:
-            self._wake.set()
-        else:
-            self.restarts += 1
-            self._recycled = True
+        """Stop the process gracefully, which transfers its leaderships. `run` starts the next one at once, also of a worker that stays down."""
+        process, self.failed = self._process, ""
+        self._wake.set()
+        if process is not None:
+            self._stopping = True
             self.ready.clear()
-            await self._stop(process)
-        await self.ready.wait()
+            if not await process.stop(self._limits.stop_s):
+                log.warning("%s (pid %d) did not stop within %.0f s and was killed", self.name, process.pid, self._limits.stop_s)
 
     async def stop(self) -> None:
         """Stop the process for good; `run` returns."""
-        self.wanted = False
-        self._wake.set()
-        if self._process is not None:
-            await self._stop(self._process)
-
-    async def _stop(self, process: WorkerProcess) -> None:
-        if not await process.stop(self._limits.stop_s):
-            log.warning("%s (pid %d) did not stop within %.0f s and was killed", self.name, process.pid, self._limits.stop_s)
+        self._wanted = False
+        await self.restart()
 
 
 async def _wait(event: asyncio.Event, seconds: float) -> None:
     try:
-        await asyncio.wait_for(event.wait(), seconds)
+        async with asyncio.timeout(seconds):
+            await event.wait()
     except TimeoutError:
         return

@@ -10,7 +10,6 @@ MIB = 1024 * 1024
 BUDGET_SHARE = 4
 """The memory budget is a quarter of the memory. The rest is for the interpreter, its objects and malloc."""
 BUDGET_BYTES_MIN = 256 * MIB
-CGROUP_FILES = ("sys/fs/cgroup/memory.max", "sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 DESCRIPTORS_MAX = 1 << 20
 """Maximum that is requested, also if the system's limit is "unlimited"."""
@@ -18,27 +17,39 @@ DESCRIPTORS_RESERVED_SHARE = 4
 DESCRIPTORS_RESERVED_MIN = 256
 
 
+def _text(path: Path) -> str:
+    try:
+        return path.read_text().strip()
+    except OSError:
+        return ""
+
+
+def _cgroups(root: Path, controller: str) -> list[Path]:
+    """Directories of this process's cgroup and of those above it, in both versions. A container's limit is at the top, a systemd unit's below."""
+    top = root / "sys/fs/cgroup"
+    found = [top, top / controller]
+    for line in _text(root / "proc/self/cgroup").splitlines():
+        _, controllers, name = line.split(":", 2)
+        if not controllers or controller in controllers.split(","):
+            own = Path(name.lstrip("/"))
+            found += [(top / controller if controllers else top) / part for part in (own, *own.parents)]
+    return list(dict.fromkeys(found))
+
+
 def memory_bytes(root: Path = Path("/")) -> int:
-    """Memory of the machine, or the cgroup's limit if that is lower (version 2, then 1)."""
-    found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    for name in CGROUP_FILES:
-        try:
-            text = (root / name).read_text().strip()
-        except OSError:
-            continue
-        if text.isdecimal():  # "max" = no limit
-            found = min(found, int(text))
-    return found
+    """Memory of the machine, or the limit of a cgroup if that is lower."""
+    limits = (_text(group / name) for group in _cgroups(root, "memory") for name in ("memory.max", "memory.limit_in_bytes"))
+    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *(int(text) for text in limits if text.isdecimal())])  # not "max"
 
 
 def cores(root: Path = Path("/")) -> int:
-    """Processor cores that this process may use, or the cgroup's limit if that is lower; at least 1."""
+    """Processor cores that this process may use, or the limit of a cgroup if that is lower; at least 1."""
     found = len(os.sched_getaffinity(0))
-    try:
-        quota, period = (root / "sys/fs/cgroup/cpu.max").read_text().split()
-    except (OSError, ValueError):
-        return found
-    return max(1, min(found, int(quota) // int(period))) if quota.isdecimal() else found
+    for group in _cgroups(root, "cpu"):
+        quota, period = _text(group / "cpu.max").split() or (_text(group / "cpu.cfs_quota_us"), _text(group / "cpu.cfs_period_us"))
+        if quota.isdecimal():  # not "max" or -1
+            found = min(found, int(quota) // int(period))
+    return max(1, found)
 
 
 def memory_budget_bytes(configured: int = -1) -> int:

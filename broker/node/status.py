@@ -205,6 +205,19 @@ class NodeView:
             "groups": {"total": len(groups), "led": led},
         }
 
+    def load(self) -> Json:
+        apis = self._base.stats.apis.values()
+        produce = [api for api in apis if api.name == "Produce"]
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        return {
+            "ready": self.ready()[0] == 200,
+            "incarnation": self._base.incarnation,
+            "requests": sum(api.requests for api in apis),
+            "cpu_seconds": round(usage.ru_utime + usage.ru_stime, 4),
+            "produce_responses": sum(sum(api.latency_buckets) for api in produce),
+            "produce_seconds": sum(api.latency_total_us for api in produce) / 1e6,
+        }
+
     def _is_voter(self) -> bool:
         return self.meta is not None and self.meta.core.replica in self.meta.core.membership.voters
 

@@ -22,7 +22,7 @@ from uvicorn.server import ServerState
 
 from cli import collector, logs
 from cli.exits import Exit
-from cli.kafka.client import Client, parse_servers
+from cli.live.brokers import Brokers
 from cli.live.session import Session
 
 NICENESS = 10
@@ -84,11 +84,9 @@ class Server:
 
     async def _serve(self, scope: Any, receive: Any, send: Any) -> None:
         """One WebSocket connection, as an ASGI application."""
-        handover = scope["state"]["handover"]
-        servers, hosts = parse_servers(handover["kafka"]), {int(node): host for node, host in handover["hosts"].items()}
         await receive()
         await send({"type": "websocket.accept", "subprotocol": SUBPROTOCOL if SUBPROTOCOL in scope["subprotocols"] else None})
-        session = Session(receive, send, lambda: Client(servers, hosts=hosts), self._executor)
+        session = Session(receive, send, Brokers(scope["state"]["handover"]), self._executor)
         if len(self._state.connections) > CONNECTIONS_MAX:
             await session.close(f"this node has {CONNECTIONS_MAX} clients of the live feed; use another node")
         else:

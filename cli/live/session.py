@@ -15,9 +15,10 @@ from cli.ctl.records import from_json
 from cli.ctl.times import local_now, parse_time
 from cli.kafka.client import Client
 from cli.kafka.connection import UnsupportedApiError
-from cli.kafka.errors import NOT_FOUND, RefusedError, UnreachableError
+from cli.kafka.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
 from cli.kafka.offsets import Place
 from cli.kafka.producer import Producer
+from cli.live.brokers import MECHANISMS, Brokers
 from cli.live.feed import BEGINNING, NOW, Feed, Message, Subscription
 from cli.live.filters import parse_filter
 
@@ -41,9 +42,9 @@ class ClosedError(Exception):
 class Session:
     """`run` answers the client, on the loop. One thread of `executor` reads the records that the client follows, and waits while it reads slowly."""
 
-    def __init__(self, receive: Receive, send: Send, connect: Callable[[], Client], executor: Executor) -> None:
+    def __init__(self, receive: Receive, send: Send, brokers: Brokers, executor: Executor) -> None:
         self._receive, self._send_event = receive, send
-        self._connect = connect
+        self._brokers, self._connect = brokers, brokers.connect
         self._executor = executor
         self._loop = asyncio.get_running_loop()
         self._closed = False
@@ -88,14 +89,28 @@ class Session:
             return error_message(f"the message is not JSON: {error}", None)
         try:
             kind = request.get("type") if isinstance(request, dict) else None
+            if kind == "login":
+                return await self._loop.run_in_executor(self._executor, self._log_in, request)
+            if self._brokers.needs_login:
+                return error_message('this cluster needs a login: send "type": "login" with "user" and "password"', request, denied=True)
             if kind == "subscribe":
                 self._subscribe(request)
                 return None
             if kind == "produce":
                 return await self._loop.run_in_executor(self._executor, self._produce, request)
-            raise RequestError('send a JSON object with "type": "subscribe" or "produce"')
+            raise RequestError('send a JSON object with "type": "subscribe", "produce" or "login"')
         except (ValueError, OverflowError, CommandError, RefusedError, UnreachableError, UnsupportedApiError) as error:
-            return error_message(str(error), request)
+            return error_message(str(error), request, isinstance(error, RefusedError) and error.code in DENIED)
+
+    def _log_in(self, request: Mapping[str, Any]) -> Message:
+        """Runs on a thread."""
+        user, password, mechanism = request.get("user"), request.get("password"), request.get("mechanism")
+        if not isinstance(user, str) or not isinstance(password, str) or mechanism not in (None, *MECHANISMS):
+            raise RequestError(f'login needs "user" and "password"; "mechanism" may be {", ".join(MECHANISMS)}')
+        if self._follows or self._writer is not None:
+            raise RequestError("this connection is in use; open another one, and log in first")
+        self._brokers.log_in(user, password, mechanism)
+        return {"type": "logged_in", "id": request.get("id"), "user": user}
 
     # -- records for the client -----------------------------------------------------------------------------------
 
@@ -109,17 +124,20 @@ class Session:
     def _follow(self, subscription: Subscription, request: Mapping[str, Any]) -> None:
         """Send records until the connection ends. Runs on a thread."""
         reason = "unexpected error; see the log of the node"
+        started = False
         try:
             with self._connect() as client:
                 for message in Feed(client, self._connect, subscription, time.monotonic).messages():
                     self._from_thread(self._send(message))
+                    started = True
         except ClosedError:
             reason = ""
         except (RefusedError, UnreachableError, UnsupportedApiError, RecordError, OSError) as error:
             reason = str(error)
-            if isinstance(error, RefusedError) and error.code in NOT_FOUND:
+            # A partition or broker that vanishes later may have moved. The next connection finds out.
+            if isinstance(error, RefusedError) and (error.code in DENIED or (error.code in NOT_FOUND and not started)):
                 self._follows, reason = False, ""
-                self._from_thread(self._send(error_message(str(error), request)))
+                self._from_thread(self._send(error_message(str(error), request, error.code in DENIED)))
         finally:
             if reason:
                 self._from_thread(self.close(reason))
@@ -141,12 +159,15 @@ class Session:
         self._writer = self._writer or self._connect()
         if self._producer is None or self._producer[0] != topic:
             self._producer = topic, Producer(self._writer, topic)
-        written = [one._asdict() for one in self._producer[1].write(records)]
+        # A producer that fails is not used again: its batch may have been written, and the next one would be taken for a repetition of it.
+        producer, self._producer = self._producer[1], None
+        written = [one._asdict() for one in producer.write(records)]
+        self._producer = topic, producer
         return {"type": "produced", "id": request.get("id"), "topic": topic, "written": written}
 
 
-def error_message(reason: str, request: object) -> Message:
-    return {"type": "error", "id": request.get("id") if isinstance(request, dict) else None, "message": reason}
+def error_message(reason: str, request: object, denied: bool = False) -> Message:
+    return {"type": "error", "id": request.get("id") if isinstance(request, dict) else None, "message": reason, "denied": denied}
 
 
 def _is_name(topic: object) -> bool:

@@ -3,6 +3,7 @@ global:
   scrape_interval: 15s
 rule_files:
   - chronik.rules.yml
+  - workers.rules.yml
 scrape_configs:
   - job_name: chronik
     static_configs:

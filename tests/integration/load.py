@@ -25,7 +25,8 @@ PER_TRANSACTION = 5
 class Load:
     """Use it as a context manager: the clients run inside it, and have ended after it."""
 
-    def __init__(self, cluster: ProcessCluster, partitions: int = 6, size: int = 100) -> None:
+    def __init__(self, cluster: ProcessCluster, partitions: int = 6, size: int = 100, replicas: int = 3) -> None:
+        self._replicas = replicas
         self._cluster = cluster
         self._partitions = partitions
         self._padding = b"x" * size
@@ -39,7 +40,7 @@ class Load:
 
     def __enter__(self) -> Load:
         for topic in ("sent", "booked"):
-            make_topic(self._cluster, topic, self._partitions)
+            make_topic(self._cluster, topic, self._partitions, self._replicas)
         for thread in self._threads:
             thread.start()
         self.wait_progress()

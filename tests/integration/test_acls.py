@@ -24,13 +24,12 @@ from confluent_kafka.admin import (
     ScramMechanism,
     UserScramCredentialUpsertion,
 )
-from websockets.exceptions import InvalidStatus
-from websockets.sync.client import connect
 
 from chronik.testing import Cluster
 from cli.ctl.app import app
 from cli.kafka.client import Client, parse_servers
 from cli.kafka.topics import ALL_BROKERS, change_settings
+from tests.integration.test_live import ask, feed, receive
 from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster
 
@@ -243,7 +242,11 @@ def test_a_cluster_with_clients_can_change_without_an_interruption(tmp_path: Pat
         assert produced(producer, "bills") == KafkaError.TOPIC_AUTHORIZATION_FAILED
         assert "ACLs do not allow User:ann from 127.0.0.1 to perform DESCRIBE on the topic 'bills'" in cluster.log_tails(100)
         assert "\nchronik_acl_denials_total 0" not in node.get("/metrics")[1]
-        with pytest.raises(InvalidStatus) as live:
-            connect(f"ws://127.0.0.1:{node.admin}/live")
-        assert b"ACLs are enforced" in live.value.response.body
+        with feed(node) as live:
+            assert ask(live, type="subscribe", topics=["orders"])["denied"]
+            assert ask(live, type="login", user="ann", password=PASSWORD)["type"] == "logged_in"
+            assert ask(live, type="produce", topic="orders", records=[{"value": "live"}])["type"] == "produced"
+            assert ask(live, type="produce", topic="bills", records=[{}])["denied"]
+            assert ask(live, type="subscribe", topics=["orders"], **{"from": "beginning"})["records"] == []
+            assert receive(live)["denied"]  # ann may see the offsets, but not read
         assert cluster.surprises() == []

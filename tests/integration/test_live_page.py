@@ -17,6 +17,7 @@ import pytest
 from websockets.sync.client import connect
 
 from tests.integration.support import make_topic, produce, producer_of
+from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster, wait_until
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -94,4 +95,23 @@ def test_records_are_shown_filtered_and_paused(cluster: ProcessCluster, tmp_path
 
         page.run('const filter = document.getElementById("filter"); filter.value = "$.id>1"; filter.onchange()')
         wait_until("one record", lambda: shown() == ['{"id":2}'])
+
+        page.run('navigator.clipboard.writeText = (text) => { window.copied = text; }; document.querySelector("article button").click()')
+        assert '{"id": 2}' in kraft_ctl(cluster, *page.run("window.copied").split()[1:]).stdout
     assert cluster.surprises() == []
+
+
+@pytest.mark.long
+def test_the_page_asks_for_a_login(tmp_path: Path) -> None:
+    environment = {"CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": "SCRAM-SHA-512"}
+    with ProcessCluster(tmp_path / "nodes", 1, environment) as cluster, Browser(tmp_path / "browser") as page:
+        assert kraft_ctl(cluster, "user", "create", "ann", text=PASSWORD).returncode == 0
+        for command in (("topic", "create", "orders"), ("produce", "orders")):
+            assert kraft_ctl(cluster, *command, "--user", "ann", text="secret\n", CHRONIKCTL_PASSWORD=PASSWORD).returncode == 0
+        page.ask("Page.navigate", url=f"http://127.0.0.1:{cluster.nodes[1].admin}/live")
+        wait_until("the topic", lambda: page.run('document.querySelectorAll("nav input").length'))
+        page.run('byId("start").value = "beginning"; document.querySelector("nav input").click()')
+        for password in ("wrong", PASSWORD):
+            wait_until("the form", lambda: not page.run('byId("login").hidden'))
+            page.run(f'byId("user").value = "ann"; byId("password").value = {json.dumps(password)}; byId("login").requestSubmit()')
+        wait_until("the record", lambda: "secret" in page.run('byId("records").textContent'))

@@ -21,12 +21,11 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
-from websockets.exceptions import InvalidStatus
-from websockets.sync.client import connect
 
 from chronik.testing import Cluster
 from cli.kafka.client import Client, parse_servers
 from cli.kafka.topics import ALL_BROKERS, change_settings
+from tests.integration.test_live import ask, feed
 from tests.processes import ProcessCluster, wait_until
 
 MECHANISMS = {"SCRAM-SHA-256": ScramMechanism.SCRAM_SHA_256, "SCRAM-SHA-512": ScramMechanism.SCRAM_SHA_512}
@@ -97,9 +96,10 @@ def test_the_first_user_of_a_cluster_that_was_never_open(tmp_path: Path) -> None
         node = cluster.nodes[1]
         assert json.loads(node.get("/admin/node/info")[1])["security_protocol"] == "SASL_PLAINTEXT"
         assert 'chronik_logins_total{result="failure"} 1' in node.get("/metrics")[1]
-        with pytest.raises(InvalidStatus) as live:
-            connect(f"ws://127.0.0.1:{node.admin}/live")
-        assert b"the live feed cannot log in" in live.value.response.body
+        with feed(node) as live:
+            assert ask(live, type="login", user="ann", password="wrong")["denied"]
+            assert "needs a login" in ask(live, type="subscribe", topics=["any"])["message"]
+            assert ask(live, type="login", user="ann", password=PASSWORD)["type"] == "logged_in"
         assert kraft_ctl(cluster, "user", "set-password", "ann", text="new").returncode == 0
         assert kraft_ctl(cluster, "topic", "list", "--user", "ann", CHRONIKCTL_PASSWORD="new").returncode == 0
         assert kraft_ctl(cluster, "user", "delete", "ann", "--yes").stdout == "deleted user ann\n"

@@ -14,8 +14,10 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
+from websockets.exceptions import InvalidStatus
 
 from tests.certificates import make_authority, make_certificate
+from tests.integration.test_live import ask, feed, records
 from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster, wait_until
 
@@ -35,6 +37,7 @@ def cluster(authority: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
     environment = {
         "CHRONIK_KAFKA_TLS_CERT_FILE": str(certificate),
         "CHRONIK_KAFKA_TLS_KEY_FILE": str(key),
+        "CHRONIK_KAFKA_TLS_LIVE_CA_FILE": str(authority),
         "CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": "PLAIN",
         "CHRONIK_CLUSTER_NETWORK_TLS_CERT_FILE": str(certificate),
         "CHRONIK_CLUSTER_NETWORK_TLS_KEY_FILE": str(key),
@@ -89,6 +92,17 @@ def test_kafka_python_and_kraft_ctl_use_tls(cluster: ProcessCluster, authority: 
     assert "python" in kraft_ctl(cluster, "topic", "list", *flags, CHRONIKCTL_PASSWORD=PASSWORD).stdout
     unknown = kraft_ctl(cluster, "topic", "list", "--tls-ca", "system", "--timeout", "0.5")
     assert (unknown.returncode, "certificate verify failed" in unknown.stderr) == (3, True), unknown
+
+
+def test_the_live_feed_logs_in_over_tls(cluster: ProcessCluster, authority: Path) -> None:
+    admin = AdminClient(settings(cluster, authority))
+    admin.create_topics([NewTopic("live", 3, 3)])["live"].result(30)
+    wait_until("the topic", lambda: all('"live"' in node.get("/admin/cluster/partitions")[1] for node in cluster.nodes.values()))
+    with feed(cluster.nodes[1]) as client:
+        assert ask(client, type="login", user="ann", password=PASSWORD)["type"] == "logged_in"
+        assert ask(client, type="produce", topic="live", records=[{"key": str(key), "value": "x" * 50_000} for key in range(9)])["written"]
+        ask(client, type="subscribe", topics=["live"], **{"from": "beginning"})
+        assert sorted(int(one["key"]) for one in records(client, 9)) == list(range(9))
 
 
 def certificate_of(node: Any, authority: Path, client: tuple[Path, Path] | None = None) -> str:
@@ -148,6 +162,9 @@ def test_client_certificates_and_new_certificates_without_a_restart(tmp_path: Pa
     }
     with ProcessCluster(tmp_path / "nodes", 1, environment) as cluster:
         node = cluster.nodes[1]
+        with pytest.raises(InvalidStatus) as live, feed(node):
+            pass
+        assert b"set kafka_tls.live_ca_file" in live.value.response.body
         assert certificate_of(node, authority, client) == "before"
         with pytest.raises(OSError, match=r"certificate required|reset|EOF|no answer"):
             certificate_of(node, authority)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import chronik
 from benchmarks.ports import free_base
 from tests.integration.support import QUIET
-from tests.processes import wait_until
+from tests.processes import ROOT, wait_until
 
 WORKERS = 3
 PORTS = [0, 1, 2, 3, *range(100, 103 + 3 * WORKERS)]
@@ -29,9 +31,10 @@ PORTS = [0, 1, 2, 3, *range(100, 103 + 3 * WORKERS)]
 class Machine:
     """One machine with several workers. `start` may be called again after the supervisor has ended."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, count: int = WORKERS, **environment: str) -> None:
+        self.count = count
         self.kafka = free_base(PORTS)
-        self.api = self.kafka + 3
+        self.api, self.bootstrap = self.kafka + 3, f"127.0.0.1:{self.kafka}"
         self.directory, self.log = directory, directory / "log"
         self.environment = {
             **os.environ,
@@ -42,19 +45,21 @@ class Machine:
             "CHRONIK_DATA_DIR": str(directory / "data"),
             "CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR": "3",
             "WORKER_RESTART_DELAY": "100",
+            "WORKER_MEMORY_LIMIT": str(512 << 20),
+            **environment,
         }
         self.supervisor: subprocess.Popen[bytes]
 
     def start(self) -> None:
         with open(self.log, "ab") as log:
             self.supervisor = subprocess.Popen(
-                [*chronik.program(), "start", "--workers", str(WORKERS)], env=self.environment, stdout=log, stderr=log, stdin=subprocess.DEVNULL
+                [*chronik.program(), "start", "--workers", str(self.count)], env=self.environment, stdout=log, stderr=log, stdin=subprocess.DEVNULL
             )
 
-    def get(self, path: str, content: object = None) -> tuple[int, str]:
-        """GET, or POST with `content`."""
+    def get(self, path: str, content: object = None, port: int = 0) -> tuple[int, str]:
+        """GET, or POST with `content`. Without `port`, to the supervisor."""
         data = None if content is None else json.dumps(content).encode()
-        request = urllib.request.Request(f"http://127.0.0.1:{self.api}{path}", data, {"Content-Type": "application/json"})
+        request = urllib.request.Request(f"http://127.0.0.1:{port or self.api}{path}", data, {"Content-Type": "application/json"})
         try:
             with urllib.request.urlopen(request, timeout=20) as response:
                 return response.status, response.read().decode()
@@ -72,9 +77,8 @@ class Machine:
         wait_until("all workers to be ready", lambda: self.get("/health")[0] == 200)
 
 
-@pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
-    made = Machine(tmp_path)
+@contextmanager
+def running(made: Machine) -> Iterator[Machine]:
     made.start()
     try:
         made.wait_healthy()
@@ -84,12 +88,18 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
     finally:
         made.supervisor.kill()
         made.supervisor.wait()
-        for lock in tmp_path.glob("data*/lock"):
+        for lock in made.directory.glob("data*/lock"):
             if lock.read_text().strip():
                 try:
                     os.kill(int(lock.read_text()), signal.SIGKILL)
                 except ProcessLookupError:
                     continue
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Iterator[Machine]:
+    with running(Machine(tmp_path)) as made:
+        yield made
 
 
 class Load:
@@ -163,6 +173,7 @@ def test_workers_are_replaced_taken_over_and_restarted_without_losing_a_record(m
     machine.supervisor.kill()
     machine.supervisor.wait()
     load.progress()
+    assert {one["info"]["pid"] for one in json.loads(machine.get("/admin/node/workers", port=machine.kafka + 2)[1])} == before
     machine.start()
     machine.wait_healthy()
     assert machine.pids() == before
@@ -175,6 +186,9 @@ def test_workers_are_replaced_taken_over_and_restarted_without_losing_a_record(m
 
     status, text = machine.get("/metrics")
     assert status == 200 and all(f'chronik_connections_opened_total{{worker="{number}"}}' in text for number in range(WORKERS))
+    alerts = (ROOT / "deploy" / "prometheus" / "workers.rules.yml").read_text()
+    assert [name for name in re.findall(r"chronik_\w+", alerts) if f"\n{name}" not in text] == []
+    wait_until("counted requests", lambda: sum(worker["requestsHandled"] for worker in machine.workers()))
 
     # A fourth worker comes and goes again, with the replicas that it has got.
     assert machine.get("/scale", {"workers": 4})[0] == 202

@@ -98,6 +98,34 @@ def test_alerts_fire(tmp_path: Path) -> None:
     promtool("test", "rules", tmp_path / "tests.json")
 
 
+def test_alerts_of_workers_fire_just_above_their_thresholds(tmp_path: Path) -> None:
+    rules = RULES.with_name("workers.rules.yml")
+    series = {  # below, above
+        'chronik_worker_up{worker="0"}': ("1", "0"),
+        'chronik_worker_memory_bytes{worker="0"}': ("84", "86"),
+        'chronik_worker_memory_limit_bytes{worker="0"}': ("100", "100"),
+        "chronik_workers_memory_limit_bytes": ("100", "100"),
+        'chronik_worker_cpu_ratio{worker="0"}': ("0.79", "0.81"),
+        'chronik_request_errors_total{worker="0",api="Fetch"}': ("0+4", "0+6"),
+        'chronik_requests_total{worker="0",api="Fetch"}': ("0+100", "0+100"),
+        'chronik_worker_response_seconds{worker="0"}': ("1.9", "2.1"),
+        'chronik_worker_restarts_total{worker="0"}': ("0+0.15", "0+0.18"),
+        'chronik_worker_ipc_errors_total{worker="0",error="timeout"}': ("0+9", "0+11"),
+        'chronik_worker_ipc_messages_total{worker="0"}': ("0+100", "0+100"),
+    }
+    firing = {"expr": 'count(ALERTS{alertstate="firing"}) or vector(0)', "eval_time": "65m"}
+    tests = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": name, "values": f"{values[side]}x70"} for name, values in series.items()],
+            "promql_expr_test": [{**firing, "exp_samples": [{"labels": "{}", "value": count}]}],
+        }
+        for side, count in enumerate((0, rules.read_text().count("- alert:")))
+    ]
+    (tmp_path / "tests.json").write_text(json.dumps({"rule_files": [str(rules)], "evaluation_interval": "1m", "tests": tests}))
+    promtool("test", "rules", tmp_path / "tests.json")
+
+
 def test_systemd_does_not_restart_a_node_that_needs_a_person() -> None:
     """After a failed fsync, a restart could hide the loss of the disk's data (docs/adr/0005-fsync-failure.md)."""
     found = re.search(r"RestartPreventExitStatus=(.*)", (DEPLOY / "chronik.service").read_text())

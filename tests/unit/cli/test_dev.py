@@ -236,7 +236,9 @@ def test_a_large_log_is_rotated(tmp_path, monkeypatch):
 
 def test_exit_codes_are_described():
     assert describe_exit(-9).startswith("killed by SIGKILL")
-    assert describe_exit(143) == "killed by SIGTERM"
+    assert describe_exit(143) == "killed by SIGTERM (exit code 143)"
+    assert describe_exit(130) == "killed by SIGINT (exit code 130)" and "(exit code 137); possibly" in describe_exit(-9)
+    assert describe_exit(1) == "exit code 1, unexpected error"
     assert describe_exit(4) == "exit code 4, data directory unusable"
     assert describe_exit(77) == "exit code 77"
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from pathlib import Path
 
 import pytest
@@ -10,6 +12,7 @@ from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.exits import StartError
 from cli.start import has_workers
+from supervisor.cluster import ChangeError
 
 GIB = 1 << 30
 
@@ -66,3 +69,57 @@ def test_too_little_memory_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
     workers.check_memory(settings(tmp_path), 2)
     with pytest.raises(StartError, match=r"Insufficient memory for 3 workers\. Required: 3072MB, Available: 2048MB"):
         workers.check_memory(settings(tmp_path), 3)
+    with pytest.raises(ChangeError, match="Insufficient memory for 3 workers"):
+        workers.plan_more(settings(tmp_path), 2, 3)
+    workers.check_memory(settings(tmp_path, workers__memory_limit_total=GIB), 8)
+    with pytest.raises(StartError, match="Required: 1152MB, Available: 1024MB"):
+        workers.check_memory(settings(tmp_path, workers__memory_limit_total=GIB), 9)
+
+
+@pytest.mark.parametrize(("total", "budget"), [(0, GIB // 4), (GIB, GIB // 8)])
+def test_the_memory_budget_follows_the_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, total: int, budget: int) -> None:
+    monkeypatch.setattr(workers, "memory_bytes", lambda: 64 * GIB)
+    plan = workers.plans(settings(tmp_path, workers__memory_limit_total=total), 2)[1]
+    assert plan.environment["CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES"] == str(budget)
+
+
+def test_snapshots_outside_the_data_directory_belong_to_the_worker(tmp_path: Path) -> None:
+    planned = workers.plans(settings(tmp_path, cluster__storage__snapshot_dir="/other/snapshots"), 2)
+    assert planned[1].other_dirs == [Path("/other/snapshots-worker-1")]
+
+
+def test_a_port_in_use_is_refused_with_its_pid(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(ChangeError, match=f"Port {port} already in use by pid {os.getpid()}.*workers.first_port"):
+            workers.plan_more(settings(tmp_path, workers__first_port=port - 3, workers__memory_limit=GIB // 8), 1, 2)
+
+
+def test_a_second_supervisor_is_refused(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    with workers.only_supervisor(data), pytest.raises(StartError, match=f"already, pid {os.getpid()}"), workers.only_supervisor(data):
+        pass
+
+
+def test_environment_variables_and_their_defaults() -> None:
+    def values(environment: dict[str, str]) -> list[float]:
+        given = load({}, environment, None)
+        found = workers.options(given)
+        times_ms = [seconds * 1000 for seconds in (found.check_s, found.heartbeat_s, found.limits.restart_s, found.limits.stop_s)]
+        counts = [workers.count(given), found.scaling.least, found.scaling.most]
+        return [*counts, *times_ms, found.memory.worker_bytes, given.number("workers.api_port"), found.log_stats]
+
+    environment = {
+        "CLUSTER_WORKERS": 8,
+        "CLUSTER_MIN_WORKERS": 2,
+        "CLUSTER_MAX_WORKERS": 16,
+        "HEALTH_CHECK_INTERVAL": 1000,
+        "HEALTH_REPORT_INTERVAL": 2000,
+        "WORKER_RESTART_DELAY": 3000,
+        "GRACEFUL_SHUTDOWN_TIMEOUT": 4000,
+        "WORKER_MEMORY_LIMIT": 2 * GIB,
+        "CLUSTER_API_PORT": 9001,
+        "LOG_CLUSTER_STATS": True,
+    }
+    assert values({name: str(value) for name, value in environment.items()}) == list(environment.values())
+    assert values({"WORKERS": "4"}) == [4, 1, 0, 30_000, 30_000, 5000, 30_000, GIB, 9000, False]

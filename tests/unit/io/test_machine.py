@@ -6,7 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from broker.io.machine import BUDGET_BYTES_MIN, descriptors_for_clients, memory_budget_bytes, memory_bytes
+import pytest
+
+from broker.io.machine import BUDGET_BYTES_MIN, cores, descriptors_for_clients, memory_budget_bytes, memory_bytes
 
 
 def test_memory_budget_follows_the_container_limit_or_the_configuration(tmp_path: Path) -> None:
@@ -33,3 +35,21 @@ def test_descriptor_limit_is_raised_and_a_part_is_reserved() -> None:
     assert descriptors_for_clients(1024) == 768
     assert descriptors_for_clients(400) == 200
     assert descriptors_for_clients(1 << 20) == 786_432
+
+
+@pytest.mark.parametrize(
+    ("own", "files"),
+    [
+        ("0::/a/b", {"a/memory.max": "1000", "a/b/memory.max": "max", "a/cpu.max": "max 100", "a/b/cpu.max": "350 100"}),
+        (
+            "2:memory:/a\n1:cpu,cpuacct:/b",
+            {"memory/a/memory.limit_in_bytes": "1000", "cpu/b/cpu.cfs_quota_us": "350", "cpu/b/cpu.cfs_period_us": "100"},
+        ),
+    ],
+)
+def test_limits_of_the_own_cgroup_and_its_parents_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own: str, files: dict[str, str]) -> None:
+    monkeypatch.setattr("os.sched_getaffinity", lambda _: range(32))
+    for name, text in {"proc/self/cgroup": own, **{f"sys/fs/cgroup/{name}": text for name, text in files.items()}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert (memory_bytes(tmp_path), cores(tmp_path)) == (1000, 3)

@@ -1,9 +1,16 @@
-"""Metrics of several workers in one text."""
+"""The HTTP interface of the supervisor, and metrics of several workers in one text."""
 
-from types import SimpleNamespace
-from typing import Any
+import os
+import signal
 
-from supervisor.api import describe_workers, merge_metrics
+import httpx
+
+from broker.config import AdminConfig
+from supervisor.api import create_app, merge_metrics
+from supervisor.supervisor import Options
+from supervisor.worker import Limits
+from tests.conditions import until
+from tests.unit.supervisor.stand_in import StandIns
 
 ONE = """\
 # HELP requests_total Requests by API.
@@ -35,15 +42,23 @@ def test_without_workers_there_are_no_metrics() -> None:
     assert merge_metrics([]) == ""
 
 
-def test_workers_have_metrics_even_if_they_are_down() -> None:
-    workers: list[Any] = [
-        SimpleNamespace(plan=SimpleNamespace(number=number), ready=SimpleNamespace(is_set=lambda up=up: up), restarts=3 * number, memory_bytes=7)
-        for number, up in enumerate((True, False))
-    ]
-    found = [line for line in describe_workers(workers).splitlines() if not line.startswith("#")]
-    assert found[:4] == [
-        'chronik_worker_up{worker="0"} 1',
-        'chronik_worker_up{worker="1"} 0',
-        'chronik_worker_restarts_total{worker="0"} 0',
-        'chronik_worker_restarts_total{worker="1"} 3',
-    ]
+async def test_stats_health_metrics_and_events_show_a_crash(stand_ins: StandIns) -> None:
+    async with stand_ins.running(1, Options(Limits(restart_s=600))) as supervisor:
+        transport = httpx.ASGITransport(create_app(supervisor, AdminConfig()))
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+            stats = (await client.get("/stats")).json()
+            assert list(stats["master"]) == ["pid", "uptime", "totalRequests", "totalRestarts", "totalCrashes", "workersSpawned"]
+            assert list(stats["cluster"])[:5] == ["numWorkers", "activeWorkers", "minWorkers", "maxWorkers", "healthyWorkers"]
+            (worker,) = stats["workers"]
+            assert list(worker)[:8] == ["id", "pid", "healthy", "uptime", "restarts", "requestsHandled", "memoryMB", "lastHealthCheck"]
+            assert (stats["master"]["totalRequests"], stats["master"]["workersSpawned"], (await client.get("/health")).status_code) == (7, 1, 200)
+
+            os.kill(worker["pid"], signal.SIGKILL)
+            await until(lambda: supervisor.workers[0].crashes)
+            assert (await client.get("/health")).status_code == 503
+            assert 'chronik_worker_up{worker="0"} 0' in (await client.get("/metrics")).text
+            assert (await client.post("/restart", headers={"Origin": "http://elsewhere"})).status_code == 401
+            assert (await client.post("/restart")).status_code == 202
+            await until(lambda: not supervisor.change)
+            events = (await client.get("/events?after=2")).json()
+            assert [event["event"] for event in events] == ["exit", "error", "restart", "started", "ready"] and events[0]["code"] == 137

@@ -1,0 +1,177 @@
+"""Workers under load: restarts, scaling, a hang, a thousand WebSocket clients, the supervisor's CPU use. `-s` shows the figures."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import signal
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import psutil
+import pytest
+from confluent_kafka import Producer
+from websockets.asyncio.client import connect
+from websockets.exceptions import WebSocketException
+
+from broker.io.machine import raise_descriptor_limit
+from tests.integration.load import Load
+from tests.integration.support import QUIET, make_topic
+from tests.integration.test_workers import Machine, running
+from tests.processes import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+CLIENTS, KILLS, PARTITIONS = 1000, 6, 2
+
+
+def as_cluster(machine: Machine) -> Any:
+    """The parts of a `ProcessCluster` that clients need."""
+    nodes = {number: SimpleNamespace(node=number, running=True, kafka=machine.kafka + 100 + 3 * number) for number in range(machine.count)}
+    return SimpleNamespace(bootstrap=machine.bootstrap, nodes=nodes)
+
+
+def stats(machine: Machine) -> Any:
+    return json.loads(machine.get("/stats")[1])
+
+
+def change(machine: Machine, path: str, **content: int) -> Any:
+    """Returns the state of the cluster after the change."""
+    assert machine.get(path, content)[0] == 202
+    wait_until(f"the end of {path} {content}", lambda: not stats(machine)["cluster"]["change"], 600)
+    return stats(machine)["cluster"]
+
+
+def holders(machine: Machine, topic: str) -> int:
+    partitions = json.loads(machine.get("/admin/cluster/partitions", port=machine.kafka + 2)[1])
+    return len({node for one in partitions if one["topic"] == topic for node in one["replicas"]})
+
+
+@pytest.mark.parametrize(("count", "steps"), [(2, (4, 2, 4, 2)), (3, ())])
+def test_rolling_restart_and_scaling_fail_no_send_and_lose_and_repeat_nothing(tmp_path: Path, count: int, steps: tuple[int, ...]) -> None:
+    with running(Machine(tmp_path, count)) as machine:
+        with Load(as_cluster(machine), replicas=count) as load:
+            before = machine.pids()
+            assert change(machine, "/restart")["lastError"] is None and not machine.pids() & before
+            for number in steps:
+                load.wait_progress()
+                found = change(machine, "/scale", workers=number)
+                assert (found["numWorkers"], found["lastError"], holders(machine, "sent")) == (number, None, number)
+            found = change(machine, "/scale", workers=count - 1)
+            assert (found["numWorkers"], found["lastError"]["code"]) == (count, "too_few_nodes")
+        assert load.problems() == [] and "Traceback" not in machine.log.read_text()
+        print(f"\n{count} workers: {len(load.sent)} sent, {len(load.committed)} in transactions, longest pause {load.longest_pause_s():.1f} s")
+
+
+def test_slow_responses_add_a_worker_and_quiet_removes_it(tmp_path: Path) -> None:
+    """Every fsync takes longer than the threshold of this test, when requests of a megabyte queue up."""
+    settings = {"CLUSTER_MAX_WORKERS": "2", "HEALTH_CHECK_INTERVAL": "1000", "CHRONIK_WORKERS_SCALE_PAUSE_MS": "0"}
+    settings |= {"CHRONIK_WORKERS_SCALE_UP_RESPONSE_MS": "1", "CHRONIK_WORKERS_SCALE_CHECKS": "1"}
+    with running(Machine(tmp_path, 1, **settings)) as machine:
+        topic, producer = make_topic(as_cluster(machine), "large", 2, 1), Producer({"bootstrap.servers": machine.bootstrap, **QUIET})
+
+        def is_scaling() -> bool:
+            for _ in range(4):
+                producer.produce(topic, bytes(900_000))
+            assert producer.flush(60) == 0
+            return "changing from 1 to 2 workers: their response time was" in machine.log.read_text()
+
+        wait_until("the decision", is_scaling)
+        wait_until("one worker again", lambda: "scaled from 2 to 1" in machine.log.read_text(), 300)
+
+
+def test_a_worker_hangs_and_then_crashes_while_it_is_drained(tmp_path: Path) -> None:
+    """It has the only replica of some partitions."""
+    with running(Machine(tmp_path, 3, HEALTH_CHECK_INTERVAL="500")) as machine:
+        topic, producer = make_topic(as_cluster(machine), "single", 30, 1), Producer({"bootstrap.servers": machine.bootstrap, **QUIET})
+        for number in range(30):
+            producer.produce(topic, b"%d" % number, partition=number)
+        assert producer.flush(60) == 0
+        os.kill(machine.workers()[2]["pid"], signal.SIGSTOP)
+        wait_until("a new process", lambda: machine.workers()[2]["restarts"])
+        machine.wait_healthy()
+        last = machine.workers()[2]
+        assert last["ipc"]["errors"]["IPC message timeout"] >= 2
+        assert machine.get("/scale", {"workers": 2})[0] == 202
+        wait_until("the first moves", lambda: "decommission node 131073: moving" in machine.log.read_text())
+        os.kill(last["pid"], signal.SIGKILL)
+        wait_until("two workers", lambda: len(machine.workers()) == 2, 300)
+        assert sorted(map(int, Load(as_cluster(machine), 30)._log(topic, 30))) == list(range(30))
+
+
+def test_the_supervisor_uses_less_than_one_percent_of_a_core(tmp_path: Path) -> None:
+    """Four workers under load, default intervals, and a scrape of /metrics and /stats every 15 seconds."""
+    with running(Machine(tmp_path, 4)) as machine, Load(as_cluster(machine)):
+        process = psutil.Process(machine.supervisor.pid)
+        started, before = time.monotonic(), sum(process.cpu_times()[:2])
+        for _ in range(4):
+            assert machine.get("/metrics")[0] == machine.get("/stats")[0] == 200
+            time.sleep(15)
+        share = (sum(process.cpu_times()[:2]) - before) / (time.monotonic() - started)
+        print(f"\nsupervisor: {share:.2%} of a core, {process.memory_info().rss >> 20} MB\n{json.dumps(stats(machine))}")
+        assert share < 0.01
+
+
+class Follower:
+    """A WebSocket client that continues on a random worker. The values of each partition count from 0."""
+
+    def __init__(self) -> None:
+        self.counts = [0] * PARTITIONS
+        self.connections = 0
+
+    async def run(self, ports: list[int], topic: str) -> None:
+        position: dict[str, int] = {}
+        while True:
+            try:
+                async with connect(f"ws://127.0.0.1:{random.choice(ports)}/live", open_timeout=120, ping_interval=None) as feed:
+                    await feed.send(json.dumps({"type": "subscribe", "topics": [topic], "from": position or "beginning"}))
+                    self.connections += 1
+                    async for text in feed:
+                        message = json.loads(text)
+                        assert message["type"] == "records", message
+                        for record in message["records"]:
+                            assert int(record["value"]) == self.counts[record["partition"]], (record, self.counts)
+                            self.counts[record["partition"]] += 1
+                        position |= message["position"]
+            except (OSError, WebSocketException):
+                await asyncio.sleep(random.uniform(0.2, 2.0))
+
+
+async def test_a_thousand_websocket_clients_get_every_record_once_and_in_order_while_workers_are_killed(tmp_path: Path) -> None:
+    raise_descriptor_limit()
+    with running(Machine(tmp_path, 4)) as machine:
+        topic = make_topic(as_cluster(machine), "numbers", PARTITIONS)
+        producer = Producer({"bootstrap.servers": machine.bootstrap, "enable.idempotence": True, **QUIET})
+        ports = [machine.kafka + 2, *(machine.kafka + 102 + 3 * number for number in (1, 2, 3))]
+        followers, sent = [Follower() for _ in range(CLIENTS)], 0
+
+        async def produce() -> None:
+            nonlocal sent
+            while True:
+                for partition in range(PARTITIONS):
+                    producer.produce(topic, b"%d" % sent, partition=partition)
+                sent += 1
+                await asyncio.sleep(0.5)
+
+        async def all_have(count: int) -> None:
+            await asyncio.to_thread(wait_until, f"record {count}", lambda: all(min(one.counts) >= count for one in followers), 300)
+
+        async with asyncio.TaskGroup() as group:
+            readers = [group.create_task(one.run(ports, topic)) for one in followers]
+            writer = group.create_task(produce())
+            await all_have(1)
+            for _ in range(KILLS):
+                os.kill(random.choice(list(await asyncio.to_thread(machine.pids) - {0})), signal.SIGKILL)
+                await all_have(sent + 1)
+                await asyncio.to_thread(machine.wait_healthy)
+            writer.cancel()
+            await all_have(sent)
+            for reader in readers:
+                reader.cancel()
+        resumed = sum(one.connections - 1 for one in followers)
+        print(f"\n{CLIENTS} clients, {sent * PARTITIONS} records each, {KILLS} kills, {resumed} resumed connections")
+        assert all(one.counts == [sent] * PARTITIONS for one in followers) and resumed > CLIENTS // 10
+        assert "Traceback" not in machine.log.read_text()
