@@ -62,7 +62,7 @@ class Load:
             "all clients to go on",
             lambda: self.failures or all(len(done) > n for done, n in zip((self.acknowledged, self.read, self.committed), before, strict=True)),
         )
-        assert self.failures == []
+        assert self.failures == [], self.failures
 
     def _guard(self, work: Any) -> None:
         try:

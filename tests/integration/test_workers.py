@@ -84,7 +84,7 @@ def running(made: Machine) -> Iterator[Machine]:
         made.wait_healthy()
         yield made
     except AssertionError as error:
-        raise AssertionError(f"{error}\n{made.log.read_text()[-6000:]}") from None
+        raise AssertionError(f"{error}\n{made.log.read_text()[-6000:]}") from error
     finally:
         made.supervisor.kill()
         made.supervisor.wait()
