@@ -11,6 +11,7 @@ import json
 import os
 import signal
 import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +27,8 @@ from cli.live.brokers import Brokers
 from cli.live.session import Session
 
 NICENESS = 10
+SWITCH_SECONDS = 0.05
+"""Each thread that waits for Python's lock wakes up so often, and a new record makes hundreds wait."""
 CONNECTIONS_MAX = 500
 REQUEST_BYTES_MAX = 4 << 20
 STUCK_MS = 60_000
@@ -61,7 +64,14 @@ class Server:
         # A ping would wait behind the records that a slow client has not read.
         self._config = Config(self._serve, interface="asgi3", ws_ping_interval=None, ws_per_message_deflate=False, **options)
         self._config.load()
-        self._loop.add_reader(node, self._take)
+        node.setblocking(False)
+        self._loop.add_reader(node, self._take_all)
+
+    def _take_all(self) -> None:
+        """When another node fails, hundreds of its clients arrive at once. One per turn of a busy loop would take minutes."""
+        with suppress(BlockingIOError):
+            while True:
+                self._take()
 
     def _take(self) -> None:
         """Receive one connection."""
@@ -98,6 +108,7 @@ def run() -> int:
     for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
         signal.signal(number, signal.SIG_IGN)
     os.nice(NICENESS)
+    sys.setswitchinterval(SWITCH_SECONDS)
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
     collector.resume()

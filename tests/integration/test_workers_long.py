@@ -165,7 +165,9 @@ async def test_a_thousand_websocket_clients_get_every_record_once_and_in_order_w
             await all_have(1)
             for _ in range(KILLS):
                 os.kill(random.choice(list(await asyncio.to_thread(machine.pids) - {0})), signal.SIGKILL)
+                killed = time.monotonic()
                 await all_have(sent + 1)
+                print(f"all clients have a new record {time.monotonic() - killed:.0f} s after a kill", flush=True)
                 await asyncio.to_thread(machine.wait_healthy)
             writer.cancel()
             await all_have(sent)
