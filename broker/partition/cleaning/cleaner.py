@@ -58,7 +58,7 @@ class Closing:
 class LogCleaner:
     """One pass. `done(end)` is called once, with the offset up to which the log is compacted, or -1 if the pass has failed.
 
-    Loop thread only, except for the steps of `_work`. Only one step runs at a time.
+    Loop thread only, except for the steps of `_work`. Only one step runs at a time. `skipped`: whether an entry could not be cleaned.
     """
 
     __slots__ = (
@@ -69,28 +69,35 @@ class LogCleaner:
         "_groups",
         "_job",
         "_name",
+        "_now_ms",
         "_partition",
         "_segments",
         "_start_offset",
         "_stop_index",
         "_work",
+        "removed_bytes",
+        "skipped",
     )
 
     def __init__(
-        self, partition: Partition, scope: Scope, now_ms: int, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None
+        self, partition: Partition, scope: Scope, now_ms: int, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None, shared: bool
     ) -> None:
-        """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible."""
+        """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible. `shared`: other brokers have a
+        replica, even if it is no member of the group now."""
         segments = partition.group.log.segments()
         self._segments: Sequence[SegmentSummary] = segments[: scope.segments]
         self._stop_index = segments[scope.segments].first_index
         self._partition = partition
         self._name = f"{partition.topic}-{partition.index}"
         self._clock = clock
+        self.removed_bytes = 0
+        self.skipped = False
         self._done: Callable[[int], None] = lambda end_offset: None
         self._groups: list[tuple[int, int, bool]] = []
         self._job: RewriteJob | None = None
         self._start_offset = self._end_offset = scope.start_offset
-        self._alone = self._is_alone()
+        self._now_ms = now_ms
+        self._alone = not shared and self._is_alone()
         plan = self._plan(limits, now_ms)
         self._work: Work
         if start_helper is not None and sum(segment.size_bytes for segment in self._segments) >= HELPER_BYTES:
@@ -110,6 +117,7 @@ class LogCleaner:
         return Plan(self._start_offset, end_offset, removable, active, aborted, not self._alone)
 
     def _warn(self, text: str) -> None:
+        self.skipped = True
         log.warning("%s: %s", self._name, text)
 
     def _is_alone(self) -> bool:
@@ -146,13 +154,14 @@ class LogCleaner:
         self._end(-1)
 
     def _end(self, end_offset: int) -> None:
-        self._partition.group.read(Step(Closing(self._work)), lambda _: self._done(end_offset))
+        done, self._done = self._done, lambda end_offset: None  # it refers to this object; the cycle would keep all keys in memory
+        self._partition.group.read(Step(Closing(self._work)), lambda _: done(end_offset))
 
     def _scanned(self) -> None:
         self._end_offset = end_offset = self._work.scanned()
         stops = [*(segment.first_index for segment in self._segments[1:]), self._stop_index]
         at = 0
-        for count in groups_of(self._segments, end_offset, self._partition.config):
+        for count in groups_of(self._segments, end_offset, self._partition.config, self._now_ms):
             last = at + count - 1
             self._groups.append((self._segments[at].first_index, stops[last], self._segments[last].end_offset <= end_offset))
             at += count
@@ -173,7 +182,9 @@ class LogCleaner:
             return
         self._partition.on_compacted(self._work.settled())
         job, self._job = self._job, None
+        size_before = self._partition.group.log.size_bytes
         if job is not None and not job.complete():
             self._fail(FileNotFoundError("the first segments were deleted meanwhile"))  # those after them still have their old values
             return
+        self.removed_bytes += max(0, size_before - self._partition.group.log.size_bytes)
         self._rewrite_next()
