@@ -72,7 +72,7 @@ def listen(path: Path) -> socket.socket:
     """Replace the socket of the previous process. Call it with the lock of the data directory."""
     path.unlink(missing_ok=True)
     with _address(path) as address:
-        return socket.create_server(address, family=socket.AF_UNIX)  # type: ignore[arg-type]
+        return socket.create_server(address, family=socket.AF_UNIX)
 
 
 async def request(path: Path, target: str, limits: MessageLimits, content: object = None) -> Answer:

@@ -11,7 +11,7 @@ from collections import Counter
 from itertools import pairwise
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
 from tests.integration.support import make_topic
 from tests.processes import ProcessCluster, wait_until
@@ -20,6 +20,7 @@ CLIENT = {"log_level": 0}
 """Otherwise the defaults, which applications use."""
 PAUSE_S = 0.002
 PER_TRANSACTION = 5
+NO_COORDINATOR = (KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR)
 
 
 class Load:
@@ -37,6 +38,8 @@ class Load:
         self.read: list[bytes] = []
         self.committed: list[bytes] = []
         self.failures: list[str] = []
+        self.repeats_commits = False
+        """Set it while the group's offsets may have no majority of replicas. The client gives a commit up after three attempts."""
 
     def __enter__(self) -> Load:
         for topic in ("sent", "booked"):
@@ -98,8 +101,17 @@ class Load:
             if batch:
                 idle_since = time.monotonic()
                 self.read += batch
-                consumer.commit(asynchronous=False)
+                self._commit(consumer)
         consumer.close()
+
+    def _commit(self, consumer: Consumer) -> None:
+        while True:
+            try:
+                consumer.commit(asynchronous=False)
+                return
+            except KafkaException as error:
+                if not self.repeats_commits or error.args[0].code() not in NO_COORDINATOR:
+                    raise
 
     def _transact(self) -> None:
         """Every third transaction is aborted. Its records must never be seen."""

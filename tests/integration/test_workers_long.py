@@ -55,7 +55,10 @@ def test_rolling_restart_and_scaling_fail_no_send_and_lose_and_repeat_nothing(tm
     with running(Machine(tmp_path, count)) as machine:
         with Load(as_cluster(machine), replicas=count) as load:
             before = machine.pids()
+            load.repeats_commits = count < 3  # one of two replicas is no majority
             assert change(machine, "/restart")["lastError"] is None and not machine.pids() & before
+            load.wait_progress()
+            load.repeats_commits = False
             for number in steps:
                 load.wait_progress()
                 found = change(machine, "/scale", workers=number)
