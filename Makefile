@@ -125,7 +125,7 @@ fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz.hostile --requests $(or $(REQUESTS),1000000) --seed $(or $(SEED),1)
 	$(BIN)/python -m tests.fuzz.run --frames $(or $(FRAMES),100000)
 
-# The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=replication, coordinators or cluster selects a workload.
+# The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=replication, coordinators, cleaning or cluster selects a workload.
 SIM = $(BIN)/python -m tests.simulation.run $(if $(WORKLOAD),--workload $(WORKLOAD))
 
 sim: $(STAMP)
@@ -137,6 +137,7 @@ sim-long: $(STAMP)
 # Break one rule at a time, and check that the simulator notices. Prints the table of docs/simulation.md.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
+	$(BIN)/python -m tests.undone
 
 # Compare with Apache Kafka (needs a JVM and Maven): the goals of docs/performance.md in ten minutes, or everything in some hours.
 # BENCH='--resume FILE' passes options (python -m benchmarks --help).

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from dataclasses import replace
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from raft.group import RaftGroup
 from tests.simulation.invariants import Broken, Invariants
 from tests.simulation.scheduler import SECOND_US, Scheduler
 from tests.simulation.whole.clients import Administrator, Producer
+from tests.simulation.whole.disks import DiskFaults
 from tests.simulation.whole.events import Events
 from tests.simulation.whole.process import Process
 from tests.simulation.whole.transport import NodeNetwork
@@ -104,15 +106,20 @@ class WholeCluster:
         scheduler.after_event = self.invariants.after_event
         try:
             for process in self.nodes.values():
+                if self.seed % 5 == 1:
+                    process.settings = replace(process.settings, memory_limit_bytes=12 << 10)
                 if process.id != self.late:
                     scheduler.at(self.random.randrange(1, 300_000), process.start)
             for name in TOPICS:
                 scheduler.at(SECOND_US, partial(self.administrator.create, name, self.random.choice((1, 2))))
             if self.late:
                 scheduler.at(self.random.randrange(4 * SECOND_US, 15 * SECOND_US), self._join_late)
-            events = Events(self)
+            events, disks = Events(self), DiskFaults(self)
+            if self.seed % 8 in (0, 1, 2, 6):
+                disks.start()
             events.start()
             scheduler.run_until(int(event_seconds * SECOND_US))
+            disks.heal()
             events.heal()
             healed_ms = self._heal()
             self.counts["compactions"] += sum(process.member.cleaning.passes for process in self.nodes.values() if process.up)

@@ -213,7 +213,7 @@ class Events:
                 self._later(200_000, 300_000, self._replace_when_settled)
             return
         self.quiet_until_us = 0
-        process = self.random.choice(self._joined())
+        process = self.random.choice([one for one in self._joined() if self.cluster.victim in (0, one.id)] or self._joined())  # never two copies
         self.replacing = process.id
         self.cluster.counts["disk_replaced"] += 1
         frozen = process.running and self.random.random() < 0.4  # still running: it has to notice the removal

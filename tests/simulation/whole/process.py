@@ -143,6 +143,7 @@ class Process:
     def start(self) -> None:
         if self.clock.alive:
             return
+        self.mend_disk()
         scheduler = self.cluster.scheduler
         self.clock = ProcessClock(scheduler, self.random.randrange(1, 1_000_000), self._ran)
         self.clock.run(self._begin)
@@ -214,6 +215,10 @@ class Process:
         waiting, self.waiting = self.waiting, []
         for hear in waiting:
             self.cluster.scheduler.at(1000, hear)
+
+    def mend_disk(self) -> None:
+        faults = self.files.faults
+        faults.free_bytes, faults.open_errors, faults.read_errors = None, 0, 0
 
     def replace_disk(self) -> None:
         """Replace the disk by an empty one."""

@@ -1,0 +1,35 @@
+"""Retention and compaction in the simulator. `CHRONIK_SIM_CLEANING_SEEDS` sets how many seeds run (4).
+
+A failure names its seed: `make sim SEED=n WORKLOAD=cleaning` shows it again.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+
+import pytest
+
+from tests.simulation.cleaning.workload import CLEANING
+from tests.simulation.cluster import Result
+from tests.simulation.mutants import hunt
+from tests.simulation.run import run_caught
+
+SEEDS = int(os.environ.get("CHRONIK_SIM_CLEANING_SEEDS", "4"))
+EFFECTS = ("aborted", "agreements", "compacted_entries_received", "compactions", "records_expired", "start_installed", "tombstones_removed")
+
+
+@pytest.mark.timeout(900)
+def test_seeds() -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(SEEDS):
+        outcome = run_caught((seed, CLEANING))
+        assert isinstance(outcome, Result), outcome
+        counts.update(outcome.counts)
+    assert [name for name in EFFECTS if not counts[name]] == []
+
+
+@pytest.mark.interpreted("replaces functions of the code under test")
+@pytest.mark.timeout(900)
+def test_a_tombstone_that_goes_early_is_noticed() -> None:
+    assert "Broken" in hunt(("cleaning: a tombstone goes before delete.retention.ms", 30))[2]

@@ -1,0 +1,59 @@
+"""Failing disks under whole nodes, while topics are deleted and moved. Files are damaged on only one node of a run."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING
+
+from tests.simulation.scheduler import SECOND_US
+
+if TYPE_CHECKING:
+    from tests.simulation.whole.cluster import WholeCluster
+    from tests.simulation.whole.process import Process
+
+
+class DiskFaults:
+    """Starts one random fault after the other until `heal`. A full disk and passing errors end when their node starts again."""
+
+    def __init__(self, cluster: WholeCluster) -> None:
+        self.cluster = cluster
+        self.random = Random(f"{cluster.seed}/disks")
+        self.active = True
+
+    def start(self) -> None:
+        self.cluster.victim = self.random.choice((0, self.random.choice(list(self.cluster.nodes))))
+        self.cluster.scheduler.at(4 * SECOND_US, self._next)
+
+    def _next(self) -> None:
+        if not self.active:
+            return
+        process = self.random.choice(list(self.cluster.nodes.values()))
+        if process.serving:
+            kinds = [self.full, self.no_descriptors, self.read_errors] + 3 * [self.flip_bit] * (process.id == self.cluster.victim)
+            kind = self.random.choice(kinds)
+            self.cluster.counts[f"disk_{kind.__name__}"] += 1
+            kind(process)
+        self.cluster.scheduler.at(self.random.randrange(200_000, 3 * SECOND_US), self._next)
+
+    def full(self, process: Process) -> None:
+        faults = process.files.faults
+        faults.free_bytes = self.random.choice((0, self.random.randrange(2 * process.settings.reserve_bytes)))
+        self.cluster.scheduler.at(self.random.randrange(100_000, 8 * SECOND_US), lambda: setattr(faults, "free_bytes", None))
+
+    def no_descriptors(self, process: Process) -> None:
+        process.files.faults.open_errors = self.random.choice((1, 5, 20))
+
+    def read_errors(self, process: Process) -> None:
+        process.files.faults.read_errors = self.random.choice((1, 3))
+
+    def flip_bit(self, process: Process) -> None:
+        """In a segment of a partition, for a reader, the compaction or the background check to find."""
+        paths = [path for path in process.files.paths() if path.startswith("data/wal/") and path.endswith(".log") and "__meta" not in path]
+        if paths:
+            path = self.random.choice(paths)
+            process.files.flip_bit(path, self.random.randrange(max(1, process.files.size(path))))
+
+    def heal(self) -> None:
+        self.active = False
+        for process in self.cluster.nodes.values():
+            process.mend_disk()
