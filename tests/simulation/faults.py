@@ -31,6 +31,7 @@ class Faults:
         self.cluster = cluster
         self.random: Random = cluster.random
         self.active = True
+        self.before_move: dict[GroupId, frozenset[int]] = {}
         kinds: dict[Callable[[], None], int] = {
             self.crash_one: 2,
             self.crash_leader: 2,
@@ -335,10 +336,15 @@ class Faults:
 
     def cancelled_move(self) -> None:
         """Replicas leave their group, and return later with their old logs."""
-        group, wished = self.random.choice(list(self.cluster.topics)), self.cluster.wished
-        before = wished[group]
-        wished[group] = frozenset(self.random.sample(sorted(before), min(len(before), self.random.choice((1, 2, 2)))))
-        self._later(SECOND_US, 4 * SECOND_US, lambda: wished.update({group: before}) if self.active else None)
+        wished = self.cluster.wished
+        if not self.before_move:
+            self.before_move = dict(wished)
+            wished.update({group: frozenset(self.random.sample(sorted(nodes), self.random.choice((1, 2, 2)))) for group, nodes in wished.items()})
+            self._later(2 * SECOND_US, 6 * SECOND_US, self._cancel_move)
+
+    def _cancel_move(self) -> None:
+        self.cluster.wished.update(self.before_move)
+        self.before_move = {}
 
     def follower_away(self) -> None:
         """The others go on at once, and compact or delete what this node will need."""
@@ -401,6 +407,7 @@ class Faults:
 
     def heal(self) -> None:
         self.active = False
+        self._cancel_move()
         cluster = self.cluster
         network = cluster.network
         network.cuts.clear()

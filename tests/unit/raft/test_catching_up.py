@@ -125,6 +125,13 @@ class TestFollowersThatLag:
         peer.reading_bytes = 8 << 20
         assert not driver.catching_up.may_read_for(peer) and driver.catching_up.may_read_for(driver.peers[3])
 
+    def test_reads_for_all_peers_are_limited_by_memory(self) -> None:
+        driver = Stage(DriverSettings(max_waiting_bytes=5 << 20, max_catch_up_bytes=6 << 20)).driver
+        driver.peers[2].reading_bytes = 4 << 20
+        assert driver.catching_up.may_read_for(driver.peers[2])
+        driver.peers[3].waiting_bytes = 4 << 20
+        assert not driver.catching_up.may_read_for(driver.peers[2])
+
 
 class TestLateReplica:
     """A node may open its new replica later than the leader adds it. Until then it ignores all messages to the group."""

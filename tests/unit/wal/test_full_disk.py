@@ -68,6 +68,20 @@ class Disk:
         return found
 
 
+def test_a_piece_that_would_reach_into_the_reserve_waits_for_the_space_that_it_names() -> None:
+    disk = Disk(600 << 10)
+    add(disk.log, 4, 1000)
+    disk.work()
+    written = disk.segment_bytes()
+    disk.fs.faults.free_bytes = RESERVE + 1000
+    add(disk.log, 1, 1000)
+    disk.work()
+    assert disk.store.disk_full and disk.segment_bytes() == written
+    disk.fs.faults.free_bytes = disk.store.space_needed_bytes
+    disk.work()
+    assert disk.segment_bytes() > written
+
+
 def test_segments_never_use_the_reserved_space() -> None:
     disk = Disk(600 << 10)
     disk.fill()

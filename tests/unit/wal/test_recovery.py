@@ -124,7 +124,8 @@ def keep_blocks(fs: MemoryFileSystem, before: dict[str, bytes], first: bool) -> 
     fs.crash(Random(1), "all")
 
 
-def test_blocks_of_two_torn_flushes_are_not_combined() -> None:
+@pytest.mark.parametrize("seal_bytes", [0, BLOCK_BYTES], ids=["same position", "behind the seal of the recovery"])
+def test_blocks_of_two_torn_flushes_are_not_combined(seal_bytes: int) -> None:
     """The first power failure keeps the second block of a flush, the next one the first block of another flush at the same position."""
     fs, store, log = new_store()
     while store._journal.room >= 2 * BLOCK_BYTES:
@@ -134,7 +135,7 @@ def test_blocks_of_two_torn_flushes_are_not_combined() -> None:
     fills_a_block = BLOCK_BYTES - BLOCK_HEADER_BYTES - HEADER_BYTES
     for cut in range(4):
         log = store.groups[GROUP]  # type: ignore[assignment]
-        append(log, bytes([cut]) * fills_a_block, 90 + cut)
+        append(log, bytes([cut]) * (fills_a_block + (0 if cut else seal_bytes)), 90 + cut)
         append(log, bytes([cut]) * 500, 95)
         before = journal_files(fs)
         flush(store)
