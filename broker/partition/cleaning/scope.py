@@ -103,6 +103,12 @@ def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig, no
     return found
 
 
+def dirty_ratio(segments: Sequence[Segment]) -> float:
+    """Return the share of the sealed `segments` whose records were never compacted."""
+    dirty = sum(segment.size_bytes for segment in segments if segment.rewritten_ms < 0 and segment.first_offset < segment.end_offset)
+    return dirty / max(1, sum(segment.size_bytes for segment in segments))
+
+
 def _period(segment: Segment, length_ms: int, now_ms: int) -> int:
     """Number of the period in which the segment was first compacted; -1 for all segments that are older than a period."""
     compacted_ms = segment.rewritten_ms if 0 <= segment.rewritten_ms < now_ms else now_ms
