@@ -68,12 +68,17 @@ class SegmentFiles(NamedTuple):
             path = self.path(info)
             file = self.fs.open(path)
             try:
-                reader = SegmentReader(file, path, self.group)
+                reader, expected = SegmentReader(file, path, self.group), info.first_index
                 for position, header, payload in reader.frames(BLOCK_BYTES, info.end_position):
-                    if header.kind == FrameKind.ENTRY:
-                        yield header, [entry_of(header, payload)]
-                    elif header.kind == FrameKind.GAP:
-                        yield header, reader.restore(position, header, payload, False)
+                    if header.kind not in (FrameKind.ENTRY, FrameKind.GAP):
+                        continue
+                    if header.index != expected:  # a misplaced block has valid checksums; in a new gap it could never be found
+                        raise DamageError(f"{path}: position {position}: index {header.index} instead of {expected}")
+                    entries = [entry_of(header, payload)] if header.kind == FrameKind.ENTRY else reader.restore(position, header, payload, False)
+                    expected += len(entries)
+                    yield header, entries
+                if expected != info.last_index + 1:
+                    raise DamageError(f"{path}: position {info.end_position}: the entries end at {expected - 1} instead of {info.last_index}")
             except DamageError as error:
                 if self.fs.exists(path):
                     raise

@@ -29,6 +29,7 @@ from wal.filesystem import FileSystem
 from wal.group_log import GroupLog
 from wal.memory_filesystem import MemoryFileSystem
 from wal.rewriting import WORK_DIRECTORY
+from wal.settings import BLOCK_BYTES
 from wal.store import WalStore
 
 GROUP = group_id(TOPIC_ID, 0)
@@ -277,6 +278,27 @@ def test_tombstone_in_a_log_that_is_compacted_often(holders: tuple[int, ...]) ->
         node.wall_ms += DAY_MS // 4
     assert all(kept[:4]) and kept[-1] == (len(holders) > 1)
     assert len(node.group.log.sealed_segments()) <= 3
+
+
+@everywhere
+@pytest.mark.parametrize("source", [2, 1], ids=["other entries", "the state in place of the last entries"])
+def test_a_misplaced_block_is_damage_and_is_not_compacted_away(source: int, caplog: pytest.LogCaptureFixture) -> None:
+    """Its frames have valid checksums."""
+    node = Node()
+    node.produce((b"a", b"v"))
+    node.roll()
+    for key in (b"a", b"only"):
+        node.produce((key, b"v"))
+        node.store.queue_write_behind(node.group.log)
+        settle(node.store)
+    node.roll()
+    path = "/d/wal/topic/wal_0_00000002.log"
+    assert node.fs.size(path) == 4 * BLOCK_BYTES
+    node.fs.lose_block(path, 3 * BLOCK_BYTES, source * BLOCK_BYTES)
+    node.produce((b"a", b"new"))
+    node.roll()
+    assert node.clean() == 0, node.contents()
+    assert f"{path}: position" in caplog.text
 
 
 def test_settings_decide_when_a_log_is_compacted() -> None:
