@@ -31,5 +31,5 @@ def test_seeds() -> None:
 
 @pytest.mark.interpreted("replaces functions of the code under test")
 @pytest.mark.timeout(900)
-def test_a_tombstone_that_goes_early_is_noticed() -> None:
-    assert "Broken" in hunt(("cleaning: a tombstone goes before delete.retention.ms", 30))[2]
+def test_a_forgotten_producer_is_noticed() -> None:
+    assert "ProducerForgotten" in hunt(("cleaning: a producer's last sequence is forgotten", 30))[2]
