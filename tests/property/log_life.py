@@ -62,6 +62,7 @@ class Replica(Node):
             assert answers[0].error is ErrorCode.NONE and answers[0].size, f"the consumer is stuck at {offset}"
             batches = list(batches_of(b"".join(answers[0].chunks)))
             records += consume(batches, answers[0].aborted_transactions)
+            assert batches[-1].end_offset > offset
             offset = batches[-1].end_offset
         ledger.check_records("the replica", records, ledger.start_offset, end, wall_ms)
         return records

@@ -43,6 +43,7 @@ other = st.one_of(
 cuts = st.none() | st.tuples(replicas, st.integers(0, 60), st.sampled_from(("none", "random", "all")))
 
 
+@pytest.mark.timeout(900)
 @settings(max_examples=int(os.environ.get("CHRONIK_LOG_HISTORIES", "15")), deadline=None)
 @given(st.lists(st.tuples(produce, other, other, cuts), min_size=8, max_size=25))
 def test_replicas_agree_with_the_model(rounds: list[Any]) -> None:
