@@ -105,6 +105,8 @@ class Retention:
         if self._checks:
             self._next_check_ms = now_ms + self._check_interval_ms
         self._round = list(partitions)
+        if not self._round:
+            self.topics, self.deleted = {}, {}
 
     def _visit(self, partition: Partition) -> int:
         """Begin a new segment if it is time, delete expired records, and count the bytes. Returns the number of segments."""

@@ -44,3 +44,11 @@ def test_an_unreadable_batch_counts_as_a_failure(monkeypatch: pytest.MonkeyPatch
     node = dirty_node()
     node.clean()
     assert node.cleaning.topics[node.partition.topic].failures == 1
+
+
+def test_the_figures_of_the_last_topic_end_with_it() -> None:
+    node = dirty_node()
+    retention = Retention(1000, lambda: node.wall_ms)
+    retention.run(0, {GROUP: node.partition})
+    retention.run(1000, {})
+    assert not retention.topics
