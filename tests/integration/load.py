@@ -11,7 +11,7 @@ from collections import Counter
 from itertools import pairwise
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
 from tests.integration.support import make_topic
 from tests.processes import ProcessCluster, wait_until
@@ -20,12 +20,14 @@ CLIENT = {"log_level": 0}
 """Otherwise the defaults, which applications use."""
 PAUSE_S = 0.002
 PER_TRANSACTION = 5
+NO_COORDINATOR = (KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR)
 
 
 class Load:
     """Use it as a context manager: the clients run inside it, and have ended after it."""
 
-    def __init__(self, cluster: ProcessCluster, partitions: int = 6, size: int = 100) -> None:
+    def __init__(self, cluster: ProcessCluster, partitions: int = 6, size: int = 100, replicas: int = 3) -> None:
+        self._replicas = replicas
         self._cluster = cluster
         self._partitions = partitions
         self._padding = b"x" * size
@@ -36,10 +38,12 @@ class Load:
         self.read: list[bytes] = []
         self.committed: list[bytes] = []
         self.failures: list[str] = []
+        self.repeats_commits = False
+        """Set it while the group's offsets may have no majority of replicas. The client gives a commit up after three attempts."""
 
     def __enter__(self) -> Load:
         for topic in ("sent", "booked"):
-            make_topic(self._cluster, topic, self._partitions)
+            make_topic(self._cluster, topic, self._partitions, self._replicas)
         for thread in self._threads:
             thread.start()
         self.wait_progress()
@@ -61,7 +65,7 @@ class Load:
             "all clients to go on",
             lambda: self.failures or all(len(done) > n for done, n in zip((self.acknowledged, self.read, self.committed), before, strict=True)),
         )
-        assert self.failures == [], f"{self.failures[:3]}\n{self._cluster.log_tails(8)}"
+        assert self.failures == [], self.failures
 
     def _guard(self, work: Any) -> None:
         try:
@@ -97,8 +101,17 @@ class Load:
             if batch:
                 idle_since = time.monotonic()
                 self.read += batch
-                consumer.commit(asynchronous=False)
+                self._commit(consumer)
         consumer.close()
+
+    def _commit(self, consumer: Consumer) -> None:
+        while True:
+            try:
+                consumer.commit(asynchronous=False)
+                return
+            except KafkaException as error:
+                if not self.repeats_commits or error.args[0].code() not in NO_COORDINATOR:
+                    raise
 
     def _transact(self) -> None:
         """Every third transaction is aborted. Its records must never be seen."""
