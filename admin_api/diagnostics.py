@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from fastapi import APIRouter, Path, Response
+from fastapi import APIRouter, Response
 
 from admin_api import models
 from admin_api.answers import answer, lines
 from admin_api.changes import described
 from admin_api.tasks import STARTED
 from admin_api.view import ClusterDiagnostics
-
-Group = Annotated[str, Path(max_length=32_767)]
 
 
 def diagnostic_routes(diagnostics: ClusterDiagnostics) -> APIRouter:
@@ -25,7 +21,7 @@ def diagnostic_routes(diagnostics: ClusterDiagnostics) -> APIRouter:
         return lines(await diagnostics.groups())
 
     @routes.get("/groups/{group:path}", tags=["consumer groups"], responses=described(models.GroupLag))
-    async def group(group: Group) -> Response:
+    async def group(group: str) -> Response:
         """Lag and status of one consumer group, by partition."""
         return answer(await diagnostics.group(group))
 

@@ -30,6 +30,8 @@ REQUEST_BYTES_MAX = 1024 * 1024
 """The largest requests list thousands of partitions."""
 IDLE_SECONDS = 30.0
 STOP_SECONDS = 3.0
+_TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than 1 MiB","hint":"divide the plan"}'
+TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n" + _TOO_LARGE
 
 
 class Handle:
@@ -91,10 +93,16 @@ def _connection_type(live: LiveFeed | None) -> type[asyncio.Protocol]:
 
         def data_received(self, data: bytes) -> None:
             self.received_bytes += len(data)
-            if self.received_bytes > REQUEST_BYTES_MAX:
-                self.transport.abort()
-            else:
+            if self.received_bytes <= REQUEST_BYTES_MAX:
                 super().data_received(data)
+            elif self.cycle is None or self.cycle.response_started:
+                self.transport.abort()
+            elif not self.cycle.disconnected:
+                # The rest is discarded for a while: a client reads the response only when it has sent everything.
+                self.cycle.disconnected = True
+                self.transport.write(TOO_LARGE)
+                self.transport.write_eof()
+                self.loop.call_later(IDLE_SECONDS, self.transport.abort)
 
         def on_response_complete(self) -> None:
             self.answered += 1

@@ -346,3 +346,11 @@ async def test_json_from_curl_needs_no_content_type_but_forms_of_other_pages_are
     path, body, form = "/admin/cluster/transfer-leader", '{"target_node_id":2}', {"Content-Type": "application/x-www-form-urlencoded"}
     assert (await client.post(path, content=body, headers=form)).json()["moved"][0]["leader"] == 2
     assert (await client.post(path, content=body, headers={**form, "Origin": "http://example.com"})).status_code == 401
+
+
+async def test_a_request_that_is_too_large_gets_an_answer(view):
+    handle = await serve(view, FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", 0))
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+        response = await client.post(f"http://127.0.0.1:{handle.port}/admin/cluster/reassign", content=bytes(3 << 20))
+    await handle.stop()
+    assert (response.status_code, response.json()["hint"]) == (413, "divide the plan")
