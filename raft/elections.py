@@ -30,6 +30,9 @@ _LOST_QUORUM = "no majority has responded for %d more partitions; stepping down"
 
 FAST_CAMPAIGNS_MAX = 10
 """Campaigns in a row that may use the short timeout. Without a quorum, more of them would only fill the log."""
+BACKOFF_MAX = 8
+"""After n terms in a row without a leader, election timeouts are n - 1 times as long, up to this factor. An election takes two fsyncs, one after the
+other; with slow disks or overloaded nodes, each one would otherwise be given up before its votes arrive."""
 MS_PER_ELECTION = 1
 """Each group that waits for a leader makes the election timeouts longer, so that two replicas of a group seldom campaign at the same time."""
 OPEN_ELECTIONS_MAX = 100
@@ -191,7 +194,8 @@ class Elections:
             if group.contact_ms == NEVER and core.vote:
                 low += min(crowd, high - low)  # after a restart, the leader of the last term campaigns first: it has voted for itself
             high += crowd
-        self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + self._random.randrange(low, high))
+        backoff = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX)
+        self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + backoff * self._random.randrange(low, high))
 
     def prefer(self, group: RaftGroup) -> None:
         """This replica is the preferred first leader of a new group: campaign at once."""
@@ -293,6 +297,7 @@ class Elections:
         term_changed = term != previous_term
         leader_changed = leader != group.known_leader or term_changed
         group.known_role, group.known_term, group.known_leader = role, term, leader
+        group.leaderless_terms = 0 if leader else group.leaderless_terms + term_changed
         if was_leader and (role != Role.LEADER or term_changed):
             self._lost_leadership(group, previous_term)
         if role == Role.LEADER and (not was_leader or term_changed):

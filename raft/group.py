@@ -68,6 +68,7 @@ class RaftGroup:
         "known_leader",
         "known_role",
         "known_term",
+        "leaderless_terms",
         "log",
         "machine",
         "membership_done",
@@ -108,6 +109,7 @@ class RaftGroup:
         self.dirty = False
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
         self.campaigns = 0  # elections started since a leader was known
+        self.leaderless_terms = 0  # terms that have begun since a leader was known
         self.preferred = False  # new group, and this replica is its preferred leader: campaign without waiting
         self.fresh = log_.last_index == 0 and log_.hard_state.term == 0
         self.followed: Peer | None = None  # its heartbeats replace the election timer
