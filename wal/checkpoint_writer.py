@@ -8,11 +8,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from wal.catalog import CatalogId, Rows, Span, remove_catalogs, shared_span, write_catalog
-from wal.checkpoint import Checkpoint, GroupRecord, segment_records, write_checkpoint
+from wal.checkpoint import Checkpoint, GroupRecord, pack_checkpoint, segment_records, write_checkpoint
 from wal.entry import group_id
 from wal.errors import is_disk_full
 from wal.filesystem import FileSystem
 from wal.segment_list import ROW
+from wal.settings import BLOCK_BYTES
 
 
 class CheckpointWriter:
@@ -38,7 +39,7 @@ class CheckpointWriter:
         """Make `checkpoint` durable. Its groups list their active segments only; `sealed` has the others."""
         spans = self._spans(sealed)
         if sum(len(sealed[group]) // ROW.size - span.length for group, span in spans.items()) > self._segments_max:
-            self._maybe_write_catalog(checkpoint.sequence, sealed)
+            self._maybe_write_catalog(checkpoint, sealed)
             spans = self._spans(sealed)
         if not any(span.length for span in spans.values()):
             self._catalog, self._listed = None, {}
@@ -53,10 +54,13 @@ class CheckpointWriter:
     def _spans(self, sealed: Rows) -> dict[bytes, Span]:
         return {group: shared_span(self._listed.get(group, b""), rows) for group, rows in sealed.items()}
 
-    def _maybe_write_catalog(self, sequence: int, sealed: Rows) -> None:
+    def _maybe_write_catalog(self, checkpoint: Checkpoint, sealed: Rows) -> None:
         """On a full disk the old catalog stays: the checkpoint needs less space, and only a checkpoint lets segments be deleted."""
+        catalog_bytes = sum(len(rows) + ROW.size for rows in sealed.values())  # a group's id and span take less than a row
+        if self.fs.free_bytes(self.directory) < 2 * catalog_bytes + len(pack_checkpoint(checkpoint)) + 4 * BLOCK_BYTES:
+            return
         try:
-            self._catalog, self._listed = write_catalog(self.fs, self.directory, sequence, sealed), sealed
+            self._catalog, self._listed = write_catalog(self.fs, self.directory, checkpoint.sequence, sealed), sealed
         except OSError as error:
             remove_catalogs(self.fs, self.directory, self._used)
             if not is_disk_full(error):

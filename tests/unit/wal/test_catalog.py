@@ -13,9 +13,12 @@ from hypothesis import strategies as st
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payloads, settle, write
 from wal import inspect
 from wal.catalog import shared_span
+from wal.checkpoint import Checkpoint, read_checkpoint
+from wal.checkpoint_writer import CheckpointWriter
 from wal.errors import DamageError
 from wal.filesystem import read_file
 from wal.group_log import GroupLog
+from wal.group_record import record_of
 from wal.memory_filesystem import MemoryFileSystem
 from wal.segment_list import ROW
 from wal.store import WalStore
@@ -120,6 +123,27 @@ def test_a_checkpoint_is_written_although_a_catalog_does_not_fit(monkeypatch: py
     monkeypatch.setattr(MemoryFileSystem, "open", only_the_copy_fits)
     grow(store, log, 20)
     assert files(fs, "catalog") == catalogs
+    check_recovery(fs, log)
+
+
+def test_a_catalog_never_takes_the_space_that_its_checkpoint_needs() -> None:
+    full, _, log = filled(20)
+    planned = Checkpoint(1000, 1, 0, 0, 0, [record_of(log, [])], [])
+    written = []
+    for free_bytes in range(1000, 4000, 50):
+        fs = full.clone()
+        fs.faults.free_bytes = free_bytes
+        CheckpointWriter(fs, "/d", 5).write(planned, {GROUP: log.durable.segments.sealed.rows})
+        written.append(len(read_checkpoint(fs, "/d", 1000).groups[0].segments))
+    assert set(written) == {21}
+
+
+def test_a_group_that_is_created_again_gets_no_segments_of_its_predecessor() -> None:
+    fs, store, _ = filled(20)
+    store.delete_group(GROUP)
+    settle(store)
+    log = store.create_group(GROUP, "topic", b"voters")
+    grow(store, log, 3)
     check_recovery(fs, log)
 
 
