@@ -110,7 +110,7 @@ def segment_rows(fs: FileSystem, path: str, end: int = 0) -> Iterator[FrameInfo]
         reader = SegmentReader(file, path, (head.topic_id, head.partition))
         try:
             for at, header, payload in reader.frames(BLOCK_BYTES, end or file.size()):
-                last = reader.restore(at, header, payload, False)[-1].index if header.kind == FrameKind.GAP else 0
+                last = header.index + len(reader.gap_counts(at, header, payload)) - 1 if header.kind == FrameKind.GAP else 0
                 yield frame_row(path, at, header, 0, payload, last)
                 position = at + header.length
         except DamageError as error:

@@ -9,13 +9,15 @@ from __future__ import annotations
 import sys
 import zlib
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from wal.entry import Buffer, Entry, EntryKind
 from wal.frame import BadFrame, Control, FrameKind, Header
 
 ENTRIES_MAX = 4096
 """Limit for one frame, and so for the entries that a reader restores at once."""
+COUNT_BYTES = 4
+"""Size of an entry in a frame before compression. Steps count it as read: a frame of 100 bytes may hold ENTRIES_MAX entries."""
 _RECORDS_MAX = 0xFFFFFFFF
 
 
@@ -32,11 +34,11 @@ class Gap:
         self._counts = array("I")
         self._records = 0
 
-    def add(self, term: int, record_count: int) -> bool:
-        """Add the next entry. False: it does not fit."""
-        if term != self.term or len(self._counts) >= ENTRIES_MAX or self._records + record_count > _RECORDS_MAX:
+    def add(self, term: int, counts: Sequence[int], record_count: int) -> bool:
+        """Add the next entries, which have `counts` records each and `record_count` together. False: not all of them fit."""
+        if term != self.term or len(self._counts) + len(counts) > ENTRIES_MAX or self._records + record_count > _RECORDS_MAX:
             return False
-        self._counts.append(record_count)
+        self._counts.extend(counts)
         self._records += record_count
         return True
 

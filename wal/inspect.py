@@ -334,7 +334,7 @@ def _verify_segment(fs: FileSystem, path: str, checkpoint: Checkpoint | None, re
                         advance(at)
                     _check_place(path, at, header, expected)
                     if header.kind not in (FrameKind.STATE, FrameKind.PAD):
-                        count = len(reader.restore(at, header, payload, False)) if header.kind == FrameKind.GAP else 1
+                        count = len(reader.gap_counts(at, header, payload)) if header.kind == FrameKind.GAP else 1
                         expected = _Expected(expected.next_index + count, expected.next_offset + header.record_count, header.term)
                     report.frames += 1
                     position = at + header.length

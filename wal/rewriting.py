@@ -21,8 +21,8 @@ from wal.durable import DurableLog
 from wal.entry import Entry, EntryKind
 from wal.errors import DamageError, InvariantError, check
 from wal.filesystem import FileSystem, check_space
-from wal.frame import BadFrame, FrameKind, Header, Item, entry_of
-from wal.gaps import Gap
+from wal.frame import BadFrame, Control, FrameKind, Header, Item, entry_of
+from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap
 from wal.region import RegionWriter
 from wal.segment import (
     Describe,
@@ -62,8 +62,9 @@ class SegmentFiles(NamedTuple):
     def path(self, info: SegmentInfo) -> str:
         return f"{self.directory}/{segment_name(self.group[1], info.number)}"
 
-    def frames(self, infos: Sequence[SegmentInfo]) -> Iterator[tuple[Header, list[Entry]]]:
-        """Yield the entries of each frame of `infos`: one, or those of a gap. Raises FileNotFoundError when the log has released a segment."""
+    def frames(self, infos: Sequence[SegmentInfo]) -> Iterator[tuple[Header, memoryview, Sequence[int]]]:
+        """Yield (header, payload, record counts of a gap) of the entries and gaps of `infos`. The entries of gaps are not restored: an old log has
+        billions. Raises FileNotFoundError when the log has released a segment."""
         for info in infos:
             path = self.path(info)
             file = self.fs.open(path)
@@ -74,9 +75,9 @@ class SegmentFiles(NamedTuple):
                         continue
                     if header.index != expected:  # a misplaced block has valid checksums; in a new gap it could never be found
                         raise DamageError(f"{path}: position {position}: index {header.index} instead of {expected}")
-                    entries = [entry_of(header, payload)] if header.kind == FrameKind.ENTRY else reader.restore(position, header, payload, False)
-                    expected += len(entries)
-                    yield header, entries
+                    counts = reader.gap_counts(position, header, payload) if header.kind == FrameKind.GAP else ()
+                    expected += len(counts) or 1
+                    yield header, payload, counts
                 if expected != info.last_index + 1:
                     raise DamageError(f"{path}: position {info.end_position}: the entries end at {expected - 1} instead of {info.last_index}")
             except DamageError as error:
@@ -137,11 +138,12 @@ class ScanJob:
     def _run(files: SegmentFiles, infos: Sequence[SegmentInfo], visit: Visit) -> Generator[bool]:
         """Yields False after each step."""
         read = 0
-        for header, entries in files.frames(infos):
-            for entry in entries:
+        for header, payload, counts in files.frames(infos):
+            if not counts:
+                entry = entry_of(header, payload)
                 if entry.kind == EntryKind.DATA and entry.size and not visit(entry.base_offset, entry.record_count, entry.chunks[0]):
                     return
-            read += header.length
+            read += header.length + COUNT_BYTES * len(counts)
             if read >= STEP_BYTES:
                 yield False
                 read = 0
@@ -233,10 +235,15 @@ class RewriteJob:
             made.state_bytes = made.end_position - BLOCK_BYTES
         items: list[Item] = []
         read = 0
-        for header, entries in self._files.frames(self.infos):
-            for entry in entries:
-                self._add(entry, items)
-            read += header.length
+        for header, payload, counts in self._files.frames(self.infos):
+            if len(counts) > ENTRIES_MAX // 2:  # not worth compressing again
+                self._end_gap(items)
+                items.append(Control(FrameKind.GAP, header.term, header.index, header.base_offset, bytes(payload), 0, header.record_count))
+            elif counts:
+                self._add_to_gap(header, counts, items)
+            else:
+                self._add(entry_of(header, payload), items)
+            read += header.length + COUNT_BYTES * len(counts)
             if read >= STEP_BYTES:
                 self._write(made, items)
                 items = []
@@ -269,10 +276,15 @@ class RewriteJob:
         if entry.size or entry.kind not in (EntryKind.DATA, EntryKind.NOOP):
             self._end_gap(items)
             items.append(entry)
-        elif self._gap is None or not self._gap.add(entry.term, entry.record_count):
+        else:
+            self._add_to_gap(entry, (entry.record_count,), items)
+
+    def _add_to_gap(self, emptied: Entry | Header, counts: Sequence[int], items: list[Item]) -> None:
+        """`emptied`: an entry, or the header of an earlier gap."""
+        if self._gap is None or not self._gap.add(emptied.term, counts, emptied.record_count):
             self._end_gap(items)
-            self._gap = Gap(entry.term, entry.index, entry.base_offset)
-            check(self._gap.add(entry.term, entry.record_count), f"{entry!r} does not fit into a gap")
+            self._gap = Gap(emptied.term, emptied.index, emptied.base_offset)
+            check(self._gap.add(emptied.term, counts, emptied.record_count), f"{emptied!r} does not fit into a gap")
 
     def _end_gap(self, items: list[Item]) -> None:
         if self._gap is not None:

@@ -72,7 +72,7 @@ class CheckJob:
             if header.kind in (FrameKind.ENTRY, FrameKind.GAP):
                 if header.index != index:
                     raise DamageError(f"{self.path}: position {position}: entry {header.index} where {index} should be")
-                index += len(reader.restore(position, header, payload, False)) if header.kind == FrameKind.GAP else 1
+                index += len(reader.gap_counts(position, header, payload)) if header.kind == FrameKind.GAP else 1
             end = position + header.length
             if end - start >= STEP_BYTES:
                 self.step_bytes, start = end - start, end

@@ -32,7 +32,7 @@ from wal.frame import (
     unpack_header,
     unpack_state,
 )
-from wal.gaps import entries_of, whole_gap
+from wal.gaps import entries_of, record_counts, whole_gap
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES
 
@@ -337,6 +337,13 @@ class SegmentReader:
             except BadFrame as error:
                 raise DamageError(f"{self._path}: position {position}: {error}") from error
             position += header.length
+
+    def gap_counts(self, position: int, header: Header, payload: memoryview) -> Sequence[int]:
+        """The record count of each entry of the gap frame at `position`. Much cheaper than `restore`."""
+        try:
+            return record_counts(header, payload)
+        except BadFrame as error:
+            raise DamageError(f"{self._path}: position {position}: {error}") from error
 
     def restore(self, position: int, header: Header, payload: memoryview, for_client: bool) -> list[Entry]:
         """The emptied entries of the gap frame at `position`; `for_client`: one entry that stands for them."""

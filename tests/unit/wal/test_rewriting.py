@@ -382,3 +382,28 @@ def test_a_follower_stores_what_is_left() -> None:
         settle(other)
     assert positions(copy) == positions(log) and payloads(copy) == payloads(log)
     assert copy.next_offset == log.next_offset
+
+
+def test_entries_that_were_emptied_before_are_not_restored_and_count_for_a_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small compacted log has a gap entry for each request that it ever got."""
+    monkeypatch.setattr("wal.gaps.ENTRIES_MAX", 50)
+    monkeypatch.setattr("wal.rewriting.ENTRIES_MAX", 50)
+    fs, store, log = rolled()
+    for count in (30, 20, 20, 20, 60) * 2:  # gaps that are copied, combined, or do not fit together
+        commit(store, log, count)
+        settle(store)
+        start(log)
+        settle(store)
+        assert rewrite(log, log.sealed_segments()[-1].first_index, log.last_index + 1, Change())
+    before = positions(log)
+    with monkeypatch.context() as patched:
+        patched.delattr("wal.segment.entries_of")
+        assert rewrite(log, 1, log.last_index + 1, Change())
+        patched.setattr("wal.rewriting.STEP_BYTES", 2000)  # more than the frames take
+        scan, job = log.scan_job(1, log.last_index + 1, lambda *_: True), log.rewrite_job(1, log.last_index + 1, Change())
+        assert job is not None and not job.step() and not scan.step()
+        scan.close()
+        job.complete(False)
+    settle(store)
+    assert positions(log) == before
+    assert inspect.verify("/d", fs=fs).problems == []
