@@ -143,7 +143,7 @@ class GroupLog:
         self.applied_floor = 0
         self.delete_delay_ms = 0
         self.rewritten_offset = 0
-        self.created_ms = owner.wall_ms()  # stands for the age of the first segment until that is written
+        self.created_ms = owner.wall_ms()  # when the first segment began, unless it has a state
 
     # Create and recover
 

@@ -252,6 +252,7 @@ class WalStore:
 
     def rewritten(self, log: GroupLog, number: int, used: bool) -> None:
         if used:
+            log.captured_commit = -1  # a compaction changes the state without a new entry; the older state does not fit the new segment
             self._checkpoint_wanted = True
         elif not log.deleted:
             self._removals.pending.append(Removal(log.topic, log.key[0], log.partition, [number], False))

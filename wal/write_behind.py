@@ -124,7 +124,9 @@ class WriteBehind:
         if task.header is not None:
             if segments.active is not None:
                 segments.sealed.append(segments.active)
-            created_ms = log.starts.pop(0).created_ms if task.state is not None else self._owner.wall_ms()
+            created_ms = log.created_ms if segments.active is None else self._owner.wall_ms()  # the first entries may have waited for long
+            if task.state is not None:
+                created_ms = log.starts.pop(0).created_ms
             segments.active = SegmentInfo(
                 number,
                 record.first_index,

@@ -71,6 +71,7 @@ class LogCleaner:
         "_name",
         "_now_ms",
         "_partition",
+        "_scan_offset",
         "_segments",
         "_start_offset",
         "_stop_index",
@@ -99,6 +100,7 @@ class LogCleaner:
         self._now_ms = now_ms
         self._alone = not shared and self._is_alone()
         plan = self._plan(limits, now_ms)
+        self._scan_offset = plan.scan_offset
         self._work: Work
         if start_helper is not None and sum(segment.size_bytes for segment in self._segments) >= HELPER_BYTES:
             self._work = HelperWork(plan, limits, start_helper, self._warn)
@@ -126,7 +128,7 @@ class LogCleaner:
 
     def start(self, done: Callable[[int], None]) -> None:
         self._done = done
-        first = next(segment for segment in self._segments if segment.end_offset > self._start_offset)
+        first = next(segment for segment in self._segments if segment.end_offset > self._scan_offset)
         end_offset = self._segments[-1].end_offset
         self._run(self._work.scan(self._partition.group.log, first.first_index, self._stop_index, end_offset), self._scanned)
 

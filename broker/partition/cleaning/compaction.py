@@ -65,6 +65,11 @@ class Plan(NamedTuple):
     aborted: Sequence[tuple[int, int, int]] = ()
     shared: bool = False
 
+    @property
+    def scan_offset(self) -> int:
+        """Where `collect` begins. With other replicas a marker goes only if a later one is known, which may be in the cleaned part of the log."""
+        return 0 if self.shared and self.removable_below else self.start_offset
+
 
 class Batch(NamedTuple):
     """Header of a stored batch with its place in the payload."""
@@ -113,7 +118,7 @@ class Compaction:
         self._opened: set[int] = set()  # producers whose transaction was open when the segment began
 
     def collect(self, base_offset: int, record_count: int, payload: Buffer) -> bool:
-        """Add the keys of the next data entry from `plan.start_offset` on. Returns False when the table is full or the end reached: then clean.
+        """Add the keys of the next data entry from `plan.scan_offset` on. Returns False when the table is full or the end reached: then clean.
 
         Raises CleaningError for an entry that cannot be read. `clean` will leave it alone; go on with the next one.
         """
@@ -122,11 +127,9 @@ class Compaction:
             for batch in _batches(payload, base_offset):
                 if batch.last_offset >= end_offset:
                     return False
-                if batch.last_offset < table.start_offset:
-                    continue
                 if batch.attributes & CONTROL_BIT:
                     self._last_markers[batch.producer_id] = batch.base_offset
-                elif batch.record_count and not self._is_aborted(batch):
+                elif batch.last_offset >= table.start_offset and batch.record_count and not self._is_aborted(batch):
                     table.add(self._records(payload, batch), batch.record_count, batch.base_offset, batch.last_delta)
                 table.skip(batch.last_offset + 1)
                 if table.end_offset <= batch.last_offset:

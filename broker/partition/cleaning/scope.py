@@ -46,7 +46,7 @@ def scope_of(segments: Sequence[Segment], stable_offset: int, cleaned_offset: in
     each change of the leader in an idle partition, are no reason to compact.
     """
     count = dirty = clean = 0
-    start_offset = oldest_ms = -1
+    start_offset, oldest_ms = -1, now_ms
     for segment in segments:
         if segment.end_offset > stable_offset:
             break
@@ -55,10 +55,12 @@ def scope_of(segments: Sequence[Segment], stable_offset: int, cleaned_offset: in
             if newest_ms > now_ms - config.min_compaction_lag_ms and config.min_compaction_lag_ms:
                 break
             if start_offset < 0:
-                start_offset, oldest_ms = segment.first_offset, newest_ms
+                start_offset = segment.first_offset
                 if start_offset < cleaned_offset < segment.end_offset:
                     start_offset = cleaned_offset
             dirty += segment.size_bytes
+            # The time of a segment's first record is unknown, but it did not arrive before the segment began.
+            oldest_ms = min(oldest_ms, newest_ms, segment.created_ms if segment.created_ms >= 0 else now_ms)
         else:
             clean += segment.size_bytes
         count += 1

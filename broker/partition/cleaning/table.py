@@ -48,7 +48,7 @@ class KeyTable:
 
     def skip(self, end_offset: int) -> None:
         """Cover the offsets below `end_offset`, whose records are no newest ones: they belong to aborted transactions or are markers."""
-        if not self.full:
+        if not self.full and end_offset > self.end_offset:
             self.end_offset = end_offset
 
     def may_hold(self, base_offset: int, last_offset: int) -> bool:

@@ -10,6 +10,7 @@ from crc32c import crc32c
 
 from broker.errors import ErrorCode
 from broker.io.helper import Channel
+from broker.partition.api import ReadResult
 from broker.partition.cleaning.helper import Helper
 from broker.partition.cleaning.scope import scope_of
 from broker.partition.cleaning.table import KEY_BYTES
@@ -438,3 +439,72 @@ def test_a_replica_that_was_created_again_is_compacted_from_its_start() -> None:
     first.partition, first.store = again.partition, again.store
     assert first.clean() == 1
     assert [offset for offset, _, _ in again.contents()] == [1, 2, 3, 4]
+
+
+def transact(node: Node, sequence: int, key: bytes, commit: bool = True) -> None:
+    """Producer 7 writes one record and a marker."""
+    made = build_batch([Record(0, node.wall_ms, key, b"v")], producer=(7, 0, sequence), attributes=TRANSACTIONAL_BIT)
+    node.partition.append_transactional(memoryview(made), -1, "tx", True, lambda result: None)
+    node.add_pending()
+    node.partition.append_marker(Marker(7, 0, 1, commit), lambda result: None)
+    node.add_pending()
+
+
+def test_an_aborted_transaction_does_not_return_without_its_marker_after_a_restart() -> None:
+    """A read_committed consumer would skip the committed records of the producer, in search of that marker."""
+    node = Node(min_cleanable_ratio=0.0, delete_retention_ms=0, min_compaction_lag_ms=10 * DAY_MS)
+    transact(node, 0, b"aborted", commit=False)
+    for sequence in range(1, 19):
+        transact(node, sequence, b"%d" % sequence)
+        if sequence % 6 == 0:
+            node.roll()
+            node.wall_ms += DAY_MS
+    node.wall_ms += 7 * DAY_MS
+    for _ in range(3):  # nothing is written meanwhile
+        assert node.clean() == 1
+        node.wall_ms += DAY_MS
+    assert 1 not in node.markers()
+    node.store.close()
+    answers: list[ReadResult] = []
+    Node(node.fs).partition.read(0, 1 << 20, -1, True, True, answers.append)
+    assert answers[0].size and not answers[0].aborted_transactions
+
+
+@everywhere
+def test_of_a_producer_that_has_left_only_the_last_marker_stays() -> None:
+    node = Node(voters=(1, 2, 3), min_cleanable_ratio=0.0)
+    for sequence in range(8):
+        transact(node, sequence, b"a")
+    command = encode_command(ExpireProducers((7,)))
+    node.add(Proposal(EntryKind.COMMAND, (command,), len(command), crc32c(command), 0))
+    for _ in range(3):
+        node.produce((b"a", b"v"))
+        node.roll()
+        node.clean()
+        node.removable[GROUP] = node.group.log.rewritten_offset
+        node.wall_ms += DAY_MS
+    assert node.markers() == {15}
+
+
+@pytest.mark.parametrize("ahead_ms", [0, 100 * DAY_MS], ids=["newest record of now", "newest record in the future"])
+def test_max_compaction_lag_counts_from_the_oldest_record(ahead_ms: int) -> None:
+    node = Node(min_cleanable_ratio=1.0, max_compaction_lag_ms=DAY_MS)
+    node.roll()
+    node.produce((b"a", b"secret"), (b"a", None))
+    node.wall_ms += DAY_MS + 1 + ahead_ms
+    node.produce((b"b", b"v"))
+    node.wall_ms -= ahead_ms
+    assert node.partition.maybe_start_segment(node.partition.segments()[-1])
+    settle(node.store)
+    node.clean()
+    assert [value for _, _, value in node.contents()] == [None, b"v"]
+
+
+def test_max_compaction_lag_holds_for_a_first_segment_that_waited_in_the_journal() -> None:
+    node = Node(min_cleanable_ratio=1.0, max_compaction_lag_ms=DAY_MS)
+    node.produce((b"a", b"secret"), (b"a", None))
+    node.wall_ms += DAY_MS + 1
+    node.produce((b"b", b"v"))
+    assert node.partition.maybe_start_segment(node.partition.segments()[-1])
+    settle(node.store)
+    assert node.clean() == 1
