@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage, PartitionImage
+from broker.metadata.tasks import drained_node
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP, GroupId
 
@@ -123,7 +124,12 @@ def plan_meta(image: MetadataImage, view: GroupView, alive: frozenset[int], lost
     removal = _removal(view, view.voters - target, target, "broker is no longer registered") if view.voters - target else None
     if removal is not None:
         return removal
-    return _plan_meta_voters(image, view, lost)
+    # A removed broker exits for good, so it gives up its vote before: the others may be no majority without it.
+    drained = drained_node(image)
+    leaving = frozenset(replica for replica in target if node_of(replica) == drained)
+    if drained != view.leader and any(_safe_without(view, replica) for replica in leaving & view.voters):
+        return _change(view, view.voters - leaving, view.learners | leaving, f"broker {drained} becomes a learner: it is being removed")
+    return _plan_meta_voters(image, view._replace(caught_up=view.caught_up - (leaving & view.learners)), lost)
 
 
 def _plan_meta_voters(image: MetadataImage, view: GroupView, lost: frozenset[int]) -> Step | None:

@@ -56,6 +56,15 @@ def running_task(image: MetadataImage) -> TaskImage | None:
     return next((task for task in image.tasks.values() if task.state == RUNNING), None)
 
 
+def drained_node(image: MetadataImage) -> int | None:
+    """The node that is being decommissioned, once it has no replicas."""
+    task = running_task(image)
+    if task is None or task.kind != DECOMMISSION:
+        return None
+    partitions = (one for topic in image.topics.values() for one in topic.partitions)
+    return None if any(task.node_id in (*one.replicas, *one.original, *one.leaving) for one in partitions) else task.node_id
+
+
 def default_rate(settings: Mapping[str, object]) -> int:
     """`bytes_per_second` of a task for which nobody has chosen it."""
     rate = int_setting(settings, MOVE_RATE)

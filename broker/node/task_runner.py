@@ -110,6 +110,8 @@ class TaskRunner:
         if not moving and not begun:
             if task.kind == DECOMMISSION and task.node_id == self._base.node_id:
                 return self._hand_over_metadata("the leader is to be removed")
+            if task.kind == DECOMMISSION and self._may_vote(task.node_id):
+                return f"waiting until the metadata can do without the vote of node {task.node_id}"
             return await self._end(task, DONE, f"run kraft-ctl rebalance when node {task.node_id} is back" if task.kind == REPLACE else "")
         result = await self._base.controller.submit(BeginMoves(task.task_id, begun), CHANGE_TIMEOUT_MS) if begun else None
         for item in result.items if result is not None else ():
@@ -117,6 +119,11 @@ class TaskRunner:
                 text = f"{item.name}: {item.message}"
                 return await self._end(task, FAILED, text) if item.error == ErrorCode.INVALID_REPLICA_ASSIGNMENT else text
         return self._moving_text(image, [*moving, *begun]) + limit_text(task)
+
+    def _may_vote(self, node: int) -> bool:
+        """`reconciler.plan_meta` takes the vote of a drained node. A change that is not committed may be lost."""
+        group = self._member.meta_group
+        return group.changing_membership or node in map(node_of, group.core.membership.voters)
 
     def _moving_text(self, image: MetadataImage, moves: Sequence[PartitionMove]) -> str:
         """Names the partitions, and nodes that do not respond although replicas move to them."""

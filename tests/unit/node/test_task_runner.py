@@ -11,10 +11,11 @@ from broker.metadata.balance import plan_without
 from broker.metadata.builder import image_records
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations import CancelTask, LimitTask, Operation, StartTask
-from broker.metadata.reconciler import TransferLeader
+from broker.metadata.reconciler import TransferLeader, plan_meta
 from broker.metadata.tasks import DECOMMISSION, REASSIGN, RESTART
 from broker.node.task_runner import METHOD_RESTART, METHOD_UNSETTLED, TaskRunner
 from tests.unit.metadata.support import Replica, image_of
+from tests.unit.metadata.test_reconciler import ALL, members, view
 from tests.unit.metadata.test_tasks import cluster, moves, register, settle
 from tests.unit.raft.stage import GROUP, Stage
 
@@ -52,7 +53,7 @@ class Node:
         membership = SimpleNamespace(voters=frozenset((1, 2, 3)))
         member: Any = SimpleNamespace(
             driver=SimpleNamespace(identity=SimpleNamespace(node=1), peers=self.peers, groups={}),
-            meta_group=SimpleNamespace(core=SimpleNamespace(membership=membership)),
+            meta_group=SimpleNamespace(core=SimpleNamespace(membership=membership), changing_membership=False),
             leadership=SimpleNamespace(carry_out=self.transfers.append),
             replicas=SimpleNamespace(hidden={}),
         )
@@ -166,3 +167,24 @@ async def test_the_metadata_is_handed_over_only_to_a_node_that_responds() -> Non
     assert await node.step() == "waiting for another node that can lead the metadata"
     node.peers[3].silent = False
     assert await node.step() == "handing over the metadata" and [transfer.target for transfer in node.transfers] == [3]
+
+
+async def test_a_node_loses_its_vote_before_it_is_removed() -> None:
+    """A removed node exits for good. If it is one of two voters, the other can never be elected again."""
+    replica = cluster()
+    replica.run(StartTask(DECOMMISSION, "decommission node 3", 1, moves(), 3))
+    node = Node(replica)
+    await node.step()
+    assert plan_meta(replica.machine.image, view({1, 2, 3}, {4}), ALL) is None  # it still has replicas
+    for number in range(3):
+        settle(replica, number)
+    assert "vote of node 3" in await node.step()
+    image, group = replica.machine.image, node.member.meta_group
+    assert members(plan_meta(image, view({1, 3}, {2, 4}), ALL)) == ((1,), (2, 3, 4))
+    assert plan_meta(image, view({1, 2, 3}, {4}, behind={2}), ALL) is None
+    assert members(plan_meta(image, view({1, 2}, {3, 4}), ALL)) == ((1, 2, 4), (3,))
+    group.core.membership.voters, group.changing_membership = frozenset((1, 2)), True
+    assert "vote of node 3" in await node.step()
+    group.changing_membership = False
+    await node.step()
+    assert 3 not in replica.machine.image.brokers
