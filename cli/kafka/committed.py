@@ -7,6 +7,14 @@ from broker.records.batch import CONTROL_BIT, HEADER, LOG_OVERHEAD_BYTES, TRANSA
 from broker.records.control import read_marker
 from broker.records.reader import Record, read_batch
 
+OBJECT_BYTES = 64
+
+
+def size_in_memory(record: Record) -> int:
+    """An estimate, in bytes. Empty records and headers need memory, too."""
+    headers = sum(OBJECT_BYTES + len(name) + len(value or b"") for name, value in record.headers) if record.headers else 0
+    return OBJECT_BYTES + len(record.key or b"") + len(record.value or b"") + headers
+
 
 def committed_records(found: PartitionData, offset: int, bytes_max: int = 1 << 62) -> tuple[int, list[Record]]:
     """(next offset, records from `offset` on), without control records and aborted transactions. The fetch must be read_committed.
@@ -32,7 +40,7 @@ def committed_records(found: PartitionData, offset: int, bytes_max: int = 1 << 6
                 aborted.discard(producer_id)
         elif not (attributes & TRANSACTIONAL_BIT and producer_id in aborted):
             more = [record for record in read_batch(batch) if record.offset >= offset]
-            size += sum(len(record.key or b"") + len(record.value or b"") for record in more)
+            size += sum(map(size_in_memory, more))
             records += more
         position += len(batch)
         offset = max(offset, base_offset + last_delta + 1)

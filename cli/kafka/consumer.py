@@ -61,6 +61,7 @@ class Fetcher:
             for node, (connection, version) in list(self._waiting.items()):
                 if connection in ready or not ready:  # without any response, `finish` reports the timeout
                     del self._waiting[node]
+                    self._leaders[node].append(self._leaders[node].pop(0))  # the first partitions of a request may fill the response
                     answer = connection.finish(FetchResponse, version)
                     check(answer.error_code, "fetch records")
                     found += (((topic.topic, one.partition_index), one) for topic in answer.responses for one in topic.partitions)

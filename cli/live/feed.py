@@ -10,7 +10,7 @@ from broker.errors import ErrorCode
 from broker.records.reader import Record
 from cli.ctl.records import to_json
 from cli.kafka.client import Client
-from cli.kafka.committed import committed_records
+from cli.kafka.committed import committed_records, size_in_memory
 from cli.kafka.consumer import READ_COMMITTED, Fetcher
 from cli.kafka.offsets import EARLIEST, LATEST, Place, list_offsets, offsets_from_time
 from cli.live.filters import Matches
@@ -92,7 +92,7 @@ class Feed:
                 self._skipped += 1
                 continue
             rows.append({"topic": place[0], **to_json(place[1], record)})
-            size += len(record.key or b"") + len(record.value or b"")
+            size += size_in_memory(record)
             if size >= MESSAGE_BYTES:
                 self._move(place, record.offset + 1)
                 yield self._message(rows)

@@ -33,6 +33,8 @@ CONNECTIONS_MAX = 500
 REQUEST_BYTES_MAX = 4 << 20
 STUCK_MS = 60_000
 """A client that reads nothing for so long loses its connection."""
+FRAMES_MAX = 4096
+"""Fragments of a request, and pings whose answers are not read. uvicorn would keep any number in memory."""
 HANDOVER_BYTES_MAX = 1 << 20
 SUBPROTOCOL = "chronik.live"
 
@@ -40,10 +42,26 @@ SUBPROTOCOL = "chronik.live"
 class Connection(WebSocketsSansIOProtocol):
     """Lets `send` wait while the client reads slowly. Older versions of uvicorn do not."""
 
+    _pings = _fragments = 0
+
+    def handle_ping(self) -> None:
+        self._pings = 0 if self.writable.is_set() else self._pings + 1
+        if self._pings > FRAMES_MAX:
+            self.transport.abort()
+        else:
+            super().handle_ping()
+
+    def handle_cont(self, event: Any) -> None:
+        super().handle_cont(event)
+        self._fragments = 0 if event.fin else self._fragments + 1
+        if self._fragments > FRAMES_MAX:
+            self.transport.abort()
+
     def pause_writing(self) -> None:
         self.writable.clear()
 
     def resume_writing(self) -> None:
+        self._pings = 0
         self.writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -10,6 +11,8 @@ from broker.errors import ErrorCode
 from broker.protocol._generated.fetch import PartitionData
 from broker.records.builder import build_batch
 from broker.records.reader import Record
+from cli.kafka.committed import committed_records
+from cli.kafka.consumer import Fetcher
 from cli.live import feed as module
 from cli.live.feed import Feed, Subscription
 from cli.live.filters import parse_filter
@@ -78,3 +81,25 @@ def test_deleted_records_are_reported(make: Any) -> None:
     next(messages)
     assert next(messages) == {"type": "deleted", "topic": "orders", "partition": 0, "from": 1, "to": 3, "position": {"orders-0": 3}}
     assert [row["offset"] for row in next(messages)["records"]] == [3, 4]
+
+
+def test_headers_count_for_the_limits_of_memory(make: Any) -> None:
+    made, _ = make([])
+    made._fetcher.records = [Record(offset, 0, None, None, [("h", b"x" * module.MESSAGE_BYTES)]) for offset in range(2)]
+    messages = made.messages()
+    assert [len(next(messages)["records"]) for _ in range(2)] == [0, 1]
+    batch = bytes(build_batch(made._fetcher.records, 0))
+    assert committed_records(PartitionData(records=batch + (2).to_bytes(8, "big") + batch[8:]), 0, 1000)[0] == 2
+
+
+def test_each_partition_is_first_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A broker fills its response in the order of the request. So busy partitions could hold back the others for ever."""
+    offsets, client = {("a", 0): 0, ("a", 1): 0, ("b", 0): 0}, MagicMock(retry=lambda work: work())
+    client.broker().finish().error_code = 0
+    monkeypatch.setattr("cli.kafka.consumer.leaders", lambda *_: {1: list(offsets)})
+    monkeypatch.setattr("cli.kafka.consumer.selectors", MagicMock())
+    fetcher = Fetcher(client)
+    for _ in offsets:
+        fetcher.fetch(offsets)
+    first = [call.args[0].topics[0] for call in client.broker().start.call_args_list]
+    assert {(one.topic, one.partitions[0].partition) for one in first} == set(offsets)
