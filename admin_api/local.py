@@ -10,15 +10,16 @@ import json
 import os
 import socket
 import zlib
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 TIMEOUT, CONNECTION, TOO_LARGE = "timeout", "connection", "too_large"
 ERRORS = {TIMEOUT: "IPC message timeout", CONNECTION: "Worker connection failed", TOO_LARGE: "IPC message too large"}
 _GZIP_WINDOW = 16 + zlib.MAX_WBITS
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,19 @@ def listen(path: Path) -> socket.socket:
     path.unlink(missing_ok=True)
     with _address(path) as address:
         return socket.create_server(address, family=socket.AF_UNIX)
+
+
+def shared(ask: Callable[[], Awaitable[_T]]) -> Callable[[], Awaitable[_T]]:
+    """Concurrent callers share one call of `ask`. Otherwise readers without a token could fill the sockets, and health checks would fail."""
+    running: asyncio.Future[_T] | None = None
+
+    def join() -> Awaitable[_T]:
+        nonlocal running
+        if running is None or running.done():
+            running = asyncio.ensure_future(ask())
+        return asyncio.shield(running)
+
+    return join
 
 
 async def request(path: Path, target: str, limits: MessageLimits, content: object = None) -> Answer:

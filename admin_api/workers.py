@@ -8,7 +8,7 @@ from pathlib import Path
 from fastapi import APIRouter, Response
 
 from admin_api.answers import answer, lines
-from admin_api.local import MessageLimits, request, sockets_in
+from admin_api.local import MessageLimits, request, shared, sockets_in
 from admin_api.view import ClusterView, Json
 from broker.config import AdminConfig
 
@@ -28,6 +28,13 @@ async def _describe(number: int, path: Path) -> Json:
 def worker_routes(view: ClusterView, config: AdminConfig) -> APIRouter:
     routes = APIRouter(prefix="/admin/node", tags=["node"])
 
+    @shared
+    async def describe_all() -> list[Json]:
+        if config.socket is None:
+            return [{"worker": 0, "reachable": True, "health": view.health()[1], "load": view.load(), "info": view.node_info()}]
+        sockets = await asyncio.to_thread(sockets_in, config.socket.parent)
+        return await asyncio.gather(*(_describe(number, path) for number, path in sockets.items()))
+
     @routes.get("/load")
     async def load() -> Response:
         """Readiness and request counters of this process: its heartbeat for the supervisor."""
@@ -36,9 +43,6 @@ def worker_routes(view: ClusterView, config: AdminConfig) -> APIRouter:
     @routes.get("/workers")
     async def workers() -> Response:
         """Health, load and information of all workers of this machine, one per line."""
-        if config.socket is None:
-            return lines([{"worker": 0, "reachable": True, "health": view.health()[1], "load": view.load(), "info": view.node_info()}])
-        sockets = await asyncio.to_thread(sockets_in, config.socket.parent)
-        return lines(await asyncio.gather(*(_describe(number, path) for number, path in sockets.items())))
+        return lines(await describe_all())
 
     return routes

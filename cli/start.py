@@ -23,6 +23,7 @@ from cli import allocator, collector, logs
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.parent import signal_when_parent_ends
+from cli.worker_directories import with_data
 
 SWITCH_SECONDS = 0.0005
 """How long other threads wait for Python's lock while the event loop works. With Python's default of 5 ms, gRPC's thread delivers messages so late on
@@ -90,7 +91,7 @@ def has_workers(settings: Settings, config: NodeConfig) -> bool:
     """Whether this process is the supervisor of several workers. Workers with data run even if the configuration no longer has them, because
     partitions have replicas there."""
     several = settings.text("workers.count") != "1" or max(settings.number("workers.min"), settings.number("workers.max")) > 1
-    return _worker(settings) < 0 and (several or config.data_dir.with_name(f"{config.data_dir.name}-worker-1").is_dir())
+    return _worker(settings) < 0 and (several or with_data(config.data_dir) > 1)
 
 
 def prepare_directory(config: NodeConfig) -> None:
@@ -154,6 +155,8 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
 
     def stop(name: str) -> None:
         nonlocal stopping
+        if stopping and config.shared_port:
+            return  # a worker gets SIGTERM from both systemd and its supervisor, which kills it if it takes too long
         if stopping:
             os._exit(Exit.INTERRUPTED)
         stopping = True

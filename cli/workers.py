@@ -23,6 +23,7 @@ from cli.config import ConfigError, Settings, cluster_enabled, node_config, spli
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.keys import KEYS, WORKERS_MAX, Value
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
+from cli.worker_directories import check_volume, directory, run_directory, with_data
 from supervisor.cluster import ChangeError
 from supervisor.load import ScalingRules
 from supervisor.memory import MemoryRules
@@ -45,23 +46,6 @@ def count(settings: Settings) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= WORKERS_MAX:
         raise ConfigError([f"workers.count is {text!r}, but must be auto or a number from 1 to {WORKERS_MAX}"])
     return int(text)
-
-
-def directory(data_dir: Path, number: int) -> Path:
-    return data_dir.with_name(f"{data_dir.name}-worker-{number}") if number else data_dir
-
-
-def run_directory(data_dir: Path) -> Path:
-    """Contains the pid of the supervisor and the sockets of the workers."""
-    return data_dir.with_name(f"{data_dir.name}-supervisor")
-
-
-def with_data(data_dir: Path) -> int:
-    """Number of workers that have data on this machine. They must run, because partitions have replicas there."""
-    number = 1
-    while directory(data_dir, number).is_dir():
-        number += 1
-    return number
 
 
 def plans(settings: Settings, number: int) -> list[WorkerPlan]:
@@ -157,6 +141,7 @@ def plan_more(settings: Settings, first: int, end: int) -> list[WorkerPlan]:
         raise ChangeError("limit", f"a machine has at most {WORKERS_MAX} workers")
     try:
         check_memory(settings, end)
+        check_volume(node_config(settings).data_dir, end)
         found = plans(settings, end)[first:]
         for plan in found:
             _check_ports(node_config(settings), plan)
@@ -245,6 +230,7 @@ def run(settings: Settings, on_ready: Callable[[], None], follows: bool) -> int:
     if number > wanted:
         log.warning("starting %d workers instead of %d, because the others have data; remove them with POST /scale", number, wanted)
     check_memory(settings, number)
+    check_volume(config.data_dir, number)
     if not any(running_pid(plan) for plan in planned):
         check_port(config.kafka_host, config.kafka_port, "--kafka-port")
         for plan in planned:
@@ -257,8 +243,13 @@ def run(settings: Settings, on_ready: Callable[[], None], follows: bool) -> int:
         return asyncio.run(_supervise(settings, planned, chosen, on_ready))
 
 
+def _describe_exit(code: int) -> str:
+    """The cluster finishes the removal of a broker even if the supervisor that began it has ended."""
+    return describe_exit(code) + (" (if its log says that it was removed, repeat POST /scale)" if code == Exit.DATA_DIRECTORY else "")
+
+
 async def _supervise(settings: Settings, planned: list[WorkerPlan], chosen: Options, on_ready: Callable[[], None]) -> int:
-    supervisor = Supervisor(planned, chosen, ExitCodes(describe_exit, NEEDS_A_PERSON), partial(plan_more, settings))
+    supervisor = Supervisor(planned, chosen, ExitCodes(_describe_exit, NEEDS_A_PERSON), partial(plan_more, settings))
     host, port = settings.text("workers.api_host"), settings.number("workers.api_port")
     if not port:
         return await supervisor.run(on_ready)

@@ -13,6 +13,7 @@ from starlette.types import ASGIApp
 
 from admin_api.access import Guard
 from admin_api.answers import answer, error, lines
+from admin_api.local import shared
 from admin_api.metrics import CONTENT_TYPE, text_lines
 from broker.config import AdminConfig
 from supervisor.cluster import ChangeError
@@ -30,11 +31,23 @@ class Scale(BaseModel):
 def create_app(supervisor: Supervisor, config: AdminConfig) -> ASGIApp:
     app = FastAPI(title="Chronik supervisor", docs_url=None, redoc_url=None, redirect_slashes=False)
 
+    @shared
+    async def refresh() -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*(worker.heartbeat() for worker in supervisor.workers)), FRESH_S)
+
+    @shared
+    async def scrape() -> bytes:
+        workers = [worker for worker in supervisor.workers if worker.listens]
+        seconds = supervisor.options.limits.answer_s  # a worker that hangs must not make the whole scrape fail
+        found = await asyncio.gather(*(worker.channel.ask("/metrics", timeout_s=seconds) for worker in workers))
+        texts = [(worker.plan.number, one.body) for worker, one in zip(workers, found, strict=True) if one.status == 200]
+        return ("".join(text_lines(tuple(families(supervisor)))) + merge_metrics(texts)).encode()
+
     @app.get("/stats")
     async def show_stats() -> Response:
         """State of all workers."""
-        with suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.gather(*(worker.heartbeat() for worker in supervisor.workers)), FRESH_S)
+        await refresh()
         return answer(stats(supervisor))
 
     @app.get("/health")
@@ -51,11 +64,7 @@ def create_app(supervisor: Supervisor, config: AdminConfig) -> ASGIApp:
     @app.get("/metrics")
     async def metrics() -> Response:
         """Metrics of the supervisor, and of all workers with the label `worker`."""
-        workers = [worker for worker in supervisor.workers if worker.listens]
-        seconds = supervisor.options.limits.answer_s  # a worker that hangs must not make the whole scrape fail
-        found = await asyncio.gather(*(worker.channel.ask("/metrics", timeout_s=seconds) for worker in workers))
-        texts = [(worker.plan.number, one.body) for worker, one in zip(workers, found, strict=True) if one.status == 200]
-        return Response("".join(text_lines(tuple(families(supervisor)))) + merge_metrics(texts), media_type=CONTENT_TYPE)
+        return Response(await scrape(), media_type=CONTENT_TYPE)
 
     @app.post("/restart")
     async def restart() -> Response:

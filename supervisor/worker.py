@@ -166,7 +166,7 @@ class Worker:
             return
         report = msgspec.json.decode(answer.body, type=Report)
         self.meter.add(self._now(), report)
-        self.checked = timestamp()
+        self.checked, self._misses = timestamp(), 0
         if not report.ready:
             self.ready.clear()
             return

@@ -6,5 +6,6 @@ rule_files:
   - workers.rules.yml
 scrape_configs:
   - job_name: chronik
+    # With several workers: set workers.api_host = "0.0.0.0", and scrape port 9000 instead. Port 8080 shows only the first worker.
     static_configs:
       - targets: ["node1:8080", "node2:8080", "node3:8080"]

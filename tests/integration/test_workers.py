@@ -207,3 +207,23 @@ def test_workers_are_replaced_taken_over_and_restarted_without_losing_a_record(m
     machine.supervisor.terminate()
     assert machine.supervisor.wait(60) == 0
     assert machine.log.read_text().count("SIGTERM received") >= 2 * WORKERS
+
+
+@pytest.mark.long
+def test_the_last_worker_and_its_supervisor_may_crash_when_the_second_is_removed(tmp_path: Path) -> None:
+    with running(Machine(tmp_path, 2)) as machine:
+        wait_until("the second vote", lambda: "becomes a voter" in machine.log.read_text())
+        first = machine.workers()[0]["pid"]
+        assert machine.get("/scale", {"workers": 1})[0] == 202
+        wait_until("the task", lambda: json.loads(machine.get("/admin/tasks", port=machine.kafka + 2)[1]))
+        machine.supervisor.kill()
+        machine.supervisor.wait()
+        wait_until("the removal", lambda: "decommission node 65537: done" in machine.log.read_text())
+        os.kill(first, signal.SIGKILL)
+        wait_until("its end", lambda: not Path(f"/proc/{first}/fd/0").exists())
+        machine.count = 1
+        machine.start()
+        wait_until("a leader", lambda: machine.workers()[0]["healthy"])
+        wait_until("advice", lambda: "POST /scale" in machine.get("/health")[1])
+        assert machine.get("/scale", {"workers": 1})[0] == 202
+        machine.wait_healthy()

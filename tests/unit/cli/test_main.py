@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -207,6 +208,20 @@ async def test_sigterm_shuts_the_node_down(settings):
 
     assert await start_module._supervise(node_config(settings), run_node) == Exit.OK
     assert stopped == [1]
+
+
+@pytest.mark.parametrize(("shared_port", "expected"), [(0, [Exit.INTERRUPTED]), (9092, [])])
+async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker(settings, monkeypatch, shared_port, expected):
+    exits, handlers = [], {}
+    monkeypatch.setattr(os, "_exit", exits.append)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda number, handler, _: handlers.update({number: handler}))
+
+    async def run_node(*_):
+        for _ in range(2):
+            handlers[signal.SIGTERM]("SIGTERM")
+
+    await start_module._supervise(replace(node_config(settings), shared_port=shared_port), run_node)
+    assert exits == expected
 
 
 def test_an_unexpected_error_is_logged_with_its_traceback(settings, monkeypatch, caplog):

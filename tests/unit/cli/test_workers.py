@@ -123,3 +123,21 @@ def test_environment_variables_and_their_defaults() -> None:
     }
     assert values({name: str(value) for name, value in environment.items()}) == list(environment.values())
     assert values({"WORKERS": "4"}) == [4, 1, 0, 30_000, 30_000, 5000, 30_000, GIB, 9000, False]
+
+
+def test_a_missing_directory_does_not_hide_the_workers_behind_it(tmp_path: Path) -> None:
+    for name in ("data-worker-2", "data-worker-3.removed-1"):
+        (tmp_path / name).mkdir()
+    one = settings(tmp_path)
+    assert has_workers(one, node_config(one)) and workers.with_data(tmp_path / "data") == 3
+
+
+def test_a_new_worker_is_refused_if_its_data_would_be_outside_the_volume(tmp_path: Path) -> None:
+    (tmp_path / "data").symlink_to("/proc")
+    given = settings(tmp_path, workers__count="2", workers__memory_limit=GIB // 8)
+    with pytest.raises(ChangeError, match="another file system"):
+        workers.plan_more(given, 1, 2)
+    with pytest.raises(StartError, match="another file system"):
+        workers.run(given, lambda: None, follows=False)
+    (tmp_path / "data-worker-1").mkdir()
+    workers.check_volume(tmp_path / "data", 2)

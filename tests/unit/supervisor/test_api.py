@@ -1,10 +1,15 @@
 """The HTTP interface of the supervisor, and metrics of several workers in one text."""
 
+import asyncio
 import os
 import signal
+from unittest.mock import Mock
 
 import httpx
+import pytest
+from fastapi import FastAPI
 
+from admin_api.workers import worker_routes
 from broker.config import AdminConfig
 from supervisor.api import create_app, merge_metrics
 from supervisor.supervisor import Options
@@ -62,3 +67,23 @@ async def test_stats_health_metrics_and_events_show_a_crash(stand_ins: StandIns)
             await until(lambda: not supervisor.change)
             events = (await client.get("/events?after=2")).json()
             assert [event["event"] for event in events] == ["exit", "error", "restart", "started", "ready"] and events[0]["code"] == 137
+
+
+@pytest.mark.parametrize("target", ["/stats", "/metrics", "/admin/node/workers"])
+async def test_a_flood_of_readers_does_not_reach_the_sockets_of_workers(stand_ins: StandIns, monkeypatch: pytest.MonkeyPatch, target: str) -> None:
+    """Readers need no token, and health checks would wait behind their messages."""
+    sent = []
+
+    async def exchange(*message: object) -> bytes:
+        sent.append(message)
+        raise ConnectionError
+
+    async with stand_ins.running(1, Options()) as supervisor:
+        app = FastAPI()
+        app.include_router(worker_routes(Mock(), AdminConfig(socket=supervisor.workers[0].plan.socket)))
+        app.mount("/", create_app(supervisor, AdminConfig()))
+        monkeypatch.setattr("admin_api.local._exchange", exchange)
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost") as client:
+            for rounds in (1, 2):
+                answers = await asyncio.gather(*(client.get(target) for _ in range(20)))
+                assert {one.status_code for one in answers} == {200} and len(sent) == rounds

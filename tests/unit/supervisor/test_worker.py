@@ -109,3 +109,14 @@ async def test_a_worker_that_does_not_stop_is_killed(stand_ins: StandIns, tmp_pa
     async with running(stand_ins.plan(0), Limits(stop_s=0.05)) as worker:
         await worker.ready.wait()
     assert "did not stop within 0 s and was killed" in caplog.text
+
+
+async def test_a_slow_worker_that_answers_heartbeats_is_not_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
+    async with running(stand_ins.plan(0), Limits(answer_s=0.1)) as worker:
+        await worker.ready.wait()
+        for _ in range(2):
+            os.kill(pid := worker.pid, signal.SIGSTOP)
+            await worker.check()
+            assert "hangs" not in caplog.text
+            os.kill(pid, signal.SIGCONT)
+            await worker.heartbeat()
