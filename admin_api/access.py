@@ -36,12 +36,21 @@ def _is_loopback(host: str) -> bool:
     return (mapped or address).is_loopback
 
 
+def _from_other_page(request: Request) -> bool:
+    return request.headers.get("origin", own := f"http://{request.headers.get('host')}") != own
+
+
+def _is_foreign_form(request: Request) -> bool:
+    """Whether any web page could have sent the request. For JSON, a browser first asks for permission (CORS), which no node gives."""
+    return _from_other_page(request) and request.headers.get("content-type", "").partition(";")[0] != "application/json"
+
+
 def is_local(request: Request) -> bool:
     """Whether the request comes from a program on this machine."""
     headers = request.headers
     if request.client is None or any(name in headers for name in _FORWARDED):
         return False
-    if headers.get("origin", own := f"http://{headers.get('host')}") != own:
+    if _from_other_page(request):
         return False
     return _is_loopback(request.client.host) and _is_loopback(request.url.hostname or "")
 
@@ -85,12 +94,15 @@ class Guard:
         if scope["type"] != "http" or (scope["method"] in READING and not scope["path"].startswith(PRIVATE)):
             await self._app(scope, receive, send)
             return
+        request = Request(scope)
         try:
-            check(Request(scope), self._config)
+            check(request, self._config)
+            if not self._config.authentication and _is_foreign_form(request):
+                raise Refused("unauthorized", "forms of other web pages may not change the cluster", "send Content-Type: application/json")
         except Refused as refused:
             response = error(401, refused.code, str(refused), refused.hint, {"WWW-Authenticate": "Bearer", "Connection": "close"})
             await response(scope, receive, send)
             return
-        # `curl -d` calls every body a form. Real forms come from web pages, which `check` has refused by their Origin.
+        # `curl -d` calls every body a form. Real forms come from web pages, and were refused above by their Origin.
         headers = [(name, value) for name, value in scope["headers"] if name != b"content-type"]
         await self._app({**scope, "headers": [*headers, (b"content-type", b"application/json")]}, receive, send)

@@ -354,3 +354,10 @@ async def test_a_request_that_is_too_large_gets_an_answer(view):
         response = await client.post(f"http://127.0.0.1:{handle.port}/admin/cluster/reassign", content=bytes(3 << 20))
     await handle.stop()
     assert (response.status_code, response.json()["hint"]) == (413, "divide the plan")
+
+
+@pytest.mark.parametrize(("kind", "status"), [("text/plain", 401), ("text/plain; application/json", 401), ("", 401), ("application/json", 200)])
+async def test_forms_of_other_pages_are_refused_without_authentication_too(view, kind, status):
+    headers = {"Origin": "https://example.com"} | ({"Content-Type": kind} if kind else {})
+    async with client_of(view, FakeOperations(), LOCAL, "http://localhost:8080", authentication=False) as client:
+        assert (await client.post("/admin/cluster/transfer-leader", content='{"target_node_id":2}', headers=headers)).status_code == status
