@@ -54,8 +54,16 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
     name = name or contexts.current
     if name is None:
         return given
-    found = {key: value for key, value in contexts.get(name).items() if key in flags and key in FIELDS} | given
+    stored = contexts.get(name)
+    for key, flag in ADDRESS_FLAGS.items():
+        if key in given and key in stored and not _addresses(given[key]) <= _addresses(stored[key]):
+            raise usage(f"{flag} {given[key]} is not an address of context {name}; give only one of the two, and check the variables CHRONIKCTL_*")
+    found = {key: value for key, value in stored.items() if key in flags and key in FIELDS} | given
     needed = "servers" if "servers" in flags else "admin"
     if needed not in found:  # the default would be another cluster
         raise usage(f"context {name} has no address for this command; run `kraft-ctl context set {name} {ADDRESS_FLAGS[needed]} HOST:PORT`")
     return found
+
+
+def _addresses(text: str) -> set[str]:
+    return {address.strip() for address in text.split(",")}

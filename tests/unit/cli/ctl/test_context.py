@@ -11,8 +11,8 @@ from cli.ctl.exits import Exit
 from tests.unit.cli.ctl.support import Node
 
 
-def ctl(line: str) -> tuple[int, str]:
-    result = CliRunner().invoke(app, line.split())
+def ctl(line: str, **environment: str) -> tuple[int, str]:
+    result = CliRunner().invoke(app, line.split(), env=environment)
     return result.exit_code, result.stdout + result.stderr
 
 
@@ -37,3 +37,13 @@ def test_a_wrong_context_never_means_the_local_cluster(contexts_file: Path) -> N
     assert code == Exit.USAGE and "context set prod --bootstrap-server" in text
     contexts_file.write_text("[")
     assert ctl("term")[0] == Exit.USAGE
+
+
+def test_a_forgotten_variable_does_not_send_command_and_token_to_another_cluster(node: Node, contexts_file: Path) -> None:
+    node.responses["/admin/log-level"] = [(200, {})]
+    ctl("context set prod --admin node1:8080 --token secret")
+    assert ctl("set-log-level info --context prod", CHRONIKCTL_ADMIN=node.address)[0] == Exit.USAGE
+    assert ctl(f"set-log-level info --admin {node.address}", CHRONIKCTL_CONTEXT="prod")[0] == Exit.USAGE
+    assert not node.requests
+    ctl(f"context set prod --admin node1:8080,{node.address}")
+    assert ctl(f"set-log-level info --context prod --admin {node.address}")[0] == Exit.OK
