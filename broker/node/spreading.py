@@ -7,13 +7,17 @@ the others follow if it does not, because a new leader may not have seen the cha
 from __future__ import annotations
 
 import logging
+from collections import Counter
+from collections.abc import Sequence
 
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE, running_task
 from broker.node.base import NodeBase
 from broker.node.health import Health
-from broker.node.movement import Movement
+from broker.node.movement import Json, Movement
+from broker.node.problems import nodes_text
 from broker.node.refused import Refused
+from broker.node.replacement import FREE_SHARE_USED
 from broker.settings import int_setting
 from broker.settings.broker import REBALANCE_AFTER
 
@@ -45,11 +49,26 @@ class Spreading:
         after_ms = int_setting(base.settings, REBALANCE_AFTER)
         if after_ms < 0:
             self._due = False
-        elif running_task(image) or image.brokers.keys() - self._health.alive() or any(one.code in OBSTACLES for one in self._health.problems()):
+        elif not self._is_calm(image):
             self._calm_ms = now_ms
         elif now_ms >= self._calm_ms + after_ms + (0 if base.machine.serving else FOLLOWERS_LATER_MS):
             self._busy, self._calm_ms = True, now_ms
             base.tasks.spawn(self._rebalance(image))
+
+    def _is_calm(self, image: MetadataImage) -> bool:
+        if running_task(image) or image.brokers.keys() - self._health.alive() or any(one.code in OBSTACLES for one in self._health.problems()):
+            return False
+        # Kafka's tools move partitions without a task. A plan would not count these.
+        return not any(one.original for topic in image.topics.values() for one in topic.partitions)
+
+    def _without_room(self, moves: Sequence[Json]) -> list[int]:
+        """The nodes whose disks may not hold their new replicas."""
+        free = {node: received.report.disk_free_bytes for node, received in self._health.neighbours.reports().items()}
+        free[self._base.node_id] = self._health.disk.free_bytes
+        needed: Counter[int] = Counter()
+        for move in moves:
+            needed.update({node: move["size_bytes"] for node in move["replicas"] if node not in move["current"]})
+        return [node for node, size in needed.items() if size > FREE_SHARE_USED * free.get(node, 0)]
 
     def _note_changes(self, image: MetadataImage, now_ms: int) -> None:
         seen, self._seen = self._seen, image
@@ -66,6 +85,9 @@ class Spreading:
                 return  # something has changed while the plan was made
             if not moves:
                 self._due = False
+                return
+            if full := self._without_room(moves):
+                log.warning("The rebalance is postponed: too little free disk space on %s; see kraft-ctl rebalance --dry-run", nodes_text(full))
                 return
             task = await self._movement.rebalance(dry_run=False, plan=moves)
             log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: kraft-ctl task cancel %s", len(moves), task["id"])

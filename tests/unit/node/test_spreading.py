@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from broker.metadata.operations import CancelTask, StartTask
+from broker.metadata.reassignment_operations import AlterReassignments, Reassignment
 from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE
 from broker.node.spreading import FOLLOWERS_LATER_MS, Spreading
 from broker.replicas.loads import Loads
 from broker.settings.broker import REBALANCE_AFTER
-from tests.unit.metadata.test_tasks import cluster, register
+from tests.unit.metadata.test_tasks import cluster, register, settle
 from tests.unit.node.test_movement import movement
 from tests.unit.raft.stage import GROUP
 
@@ -28,13 +29,19 @@ class Node:
         self.problems: list[Any] = []
         self.spawned: list[Coroutine[Any, Any, None]] = []
         self.base: Any = SimpleNamespace(
+            node_id=1,
             image=lambda: self.replica.machine.image,
             settings={REBALANCE_AFTER: AFTER_MS},
             machine=SimpleNamespace(serving=True),
             tasks=SimpleNamespace(spawn=self.spawned.append),
         )
         health: Any = SimpleNamespace(alive=lambda: self.alive, problems=lambda: self.problems)
-        self.spreading = Spreading(self.base, health, movement(self.replica, self.alive))
+        self.report = SimpleNamespace(disk_free_bytes=10_000)
+        health.disk = SimpleNamespace(free_bytes=10_000)
+        health.neighbours = SimpleNamespace(reports=lambda: dict.fromkeys(self.alive - {1}, SimpleNamespace(report=self.report)))
+        moving: Any = movement(self.replica, self.alive)
+        moving._base.store.groups = {one.group_id: SimpleNamespace(size_bytes=1_000) for one in self.base.image().topics["orders"].partitions}
+        self.spreading = Spreading(self.base, health, moving)
 
     async def rebalances_after(self, ms: int) -> int:
         for _ in range(ms // 500):
@@ -92,3 +99,22 @@ def test_load_counts_recent_writes_also_while_retention_keeps_the_size() -> None
     assert loads.rates(60_000) == {GROUP: 1_000}
     loads.run(120_000)
     assert loads.rates(120_000) == {GROUP: 0}
+
+
+async def test_it_does_not_fill_the_disk_of_a_new_node(caplog: pytest.LogCaptureFixture) -> None:
+    node = Node()
+    register(node.replica, 5)
+    node.report.disk_free_bytes = 900
+    assert await node.rebalances_after(2 * AFTER_MS) == 0
+    assert "too little free disk space on nodes 4, 5" in caplog.text
+    node.report.disk_free_bytes = 10_000
+    assert await node.rebalances_after(AFTER_MS) == 1
+
+
+async def test_it_waits_for_moves_of_kafkas_tools() -> None:
+    node = Node()
+    register(node.replica, 5)
+    node.replica.run(AlterReassignments((Reassignment("orders", 0, (1, 2, 5)),)))
+    assert await node.rebalances_after(100_000) == 0
+    settle(node.replica, 0)
+    assert await node.rebalances_after(AFTER_MS) == 1
