@@ -74,9 +74,12 @@ class Cluster:
 
     async def _run_task(self, target: str, content: object) -> None:
         """Start a task and wait for its end. It is in the metadata, so it outlives the crash of any worker."""
-        end = self._now() + self._wait_s
+        began = self._now()
+        end = began + self._wait_s
         while "error" in (task := (await self._ask(target, content)).json()):
-            if task["error"] not in TEMPORARY or self._now() >= end:
+            if task["error"] == "task_running" and self._now() < began + self._move_s:  # the cluster also starts long tasks by itself
+                end = self._now() + self._wait_s
+            elif task["error"] not in TEMPORARY or self._now() >= end:
                 raise ChangeError(task["error"], "; ".join(filter(None, (task["message"], task.get("hint")))))
             await asyncio.sleep(POLL_S)
         end = self._now() + self._move_s
