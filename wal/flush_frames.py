@@ -35,6 +35,7 @@ def take_frames(dirty: list[GroupLog], settings: WalSettings, room: int, entry_r
     entries_left = entries_max = settings.flush_entries_max
     groups: list[GroupFrames] = []
     rest: list[GroupLog] = []
+    served: list[GroupLog] = []  # the log that has used up the limit of entries goes last, or it could do so in every flush
     for log in dirty:
         staged = log.staged
         taken = 0
@@ -63,7 +64,7 @@ def take_frames(dirty: list[GroupLog], settings: WalSettings, room: int, entry_r
             log.is_staged = False
         else:
             items, log.staged = staged[:taken], staged[taken:]
-            rest.append(log)
+            (served if last is not None and not entries_left else rest).append(log)
         if log.hard_state_staged:
             log.hard_state_staged = False
             state = Control(FrameKind.HARD_STATE, log.hard_state.term, log.hard_state.vote)
@@ -74,4 +75,4 @@ def take_frames(dirty: list[GroupLog], settings: WalSettings, room: int, entry_r
             groups.append(GroupFrames(log, log.incarnation, items, slow))
             if last is not None:
                 log.flight_index = last.index
-    return groups, length, count, rest
+    return groups, length, count, rest + served

@@ -351,3 +351,14 @@ def test_a_checkpoint_skips_segments_of_topics_deleted_since_the_last_one():
     while store._journal.generation < lap:
         write(store, other, 10, 1000)
     assert all("/other/" in path for path in store._write_behind.unsynced)
+
+
+def test_a_busy_log_does_not_take_all_entries_of_every_flush():
+    store = open_store(MemoryFileSystem(Random(1)), WalSettings(journal_file_bytes=1 << 20, flush_entries_max=1, reserve_bytes=0))
+    busy, quiet = (store.create_group(group_id(bytes([9] * 16), at), "topic", b"") for at in range(2))
+    add(busy)
+    add(quiet)
+    for _ in range(20):
+        add(busy)
+        flush(store)
+    assert (busy.flushed_index, quiet.flushed_index) == (19, 1)
