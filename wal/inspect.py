@@ -167,11 +167,14 @@ def verify(path: Path, progress: Progress | None = None, fs: FileSystem | None =
     """
     fs = fs or RealFileSystem()
     root = fspath(path).rstrip("/")
-    if not fs.exists(root):
+    report = VerifyReport()
+    if not find_files(fs, root):
         place = locate(fs, root)
-        if place is None or not read_contents(fs, place):
+        if place is not None and read_contents(fs, place):
+            report.problems += _missing_segments(fs, place.directory, root if is_segment(root) else f"{root}/")
+            root = f"{place.directory}/journal"
+        elif not fs.exists(root):
             raise FileNotFoundError(root)
-        root = f"{place.directory}/journal"
     sizes = {file: _size(fs, file) for file in find_files(fs, root)}
     total, done = sum(sizes.values()), 0
 
@@ -179,7 +182,6 @@ def verify(path: Path, progress: Progress | None = None, fs: FileSystem | None =
         if progress is not None:
             progress(done + position, total)
 
-    report = VerifyReport()
     checkpoints: dict[str, Checkpoint | None] = {}  # by data directory
     journals: dict[str, int] = {}  # size by directory
     for file, size in sizes.items():

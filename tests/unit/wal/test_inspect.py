@@ -1,6 +1,6 @@
 import pytest
 
-from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle
+from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
 from wal import inspect
 from wal.api import AppliedState
 
@@ -171,3 +171,12 @@ def test_verify_every_kind_of_file(written):
             trial.flip_bit(path, 33)
             problems = inspect.verify("/d", None, trial).problems
             assert any(problem.file == path and problem.torn_tail == name.endswith(".idx") for problem in problems), path
+
+
+def test_a_folder_that_has_lost_all_its_segments_is_damaged():
+    fs, store, log = new_store()
+    write(store, log, 60, 400)
+    store.close()
+    for name in fs.list("/d/wal/topic"):
+        fs.remove(f"/d/wal/topic/{name}")
+    assert any("the file is missing" in problem.reason for problem in inspect.verify("/d/wal/topic", fs=fs).problems)
