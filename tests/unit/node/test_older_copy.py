@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from msgspec.structs import replace
 
@@ -9,6 +11,7 @@ from broker.errors import ErrorCode
 from broker.metadata.operations import RegisterBroker
 from broker.node.older_copy import Remembered
 from tests.unit.metadata.test_tasks import cluster
+from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write
 
 
 @pytest.mark.parametrize(
@@ -25,3 +28,20 @@ def test_a_second_start_with_the_same_number_and_addresses_is_refused() -> None:
     assert not replica.run(first).error and not replica.run(first).error
     assert replica.run(replace(first, started_ms=2_000)).error == ErrorCode.STALE_BROKER_EPOCH
     assert not replica.run(replace(first, incarnation=3, started_ms=500)).error, "clocks may go back"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_power_cuts_and_a_lost_checkpoint_do_not_make_a_directory_older(seed: int) -> None:
+    random = Random(seed)
+    fs, store, log = new_store()
+    for _ in range(3):
+        write(store, log, random.randrange(1, 60), 400)
+        checkpoint(store)
+    add(log)
+    flush(store)
+    remembered = Remembered(5, store.flushed_number)
+    if seed % 2:
+        fs.remove("/d/" + max(name for name in fs.list("/d") if name.startswith("checkpoint")))
+        fs.sync_directory("/d")
+    fs.crash(random)
+    assert not remembered.missing_in(6, open_store(fs).flushed_number, damaged=False)
