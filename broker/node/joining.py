@@ -175,6 +175,7 @@ class Joining:
             creating = identity.state == "creating"
             voters = {replica_of(base.node_id, identity.generation)} if creating else {member.replica_id for member in found.voters}
             learners = set() if creating else {member.replica_id for member in found.learners} - voters
+            base.files.mkdir(f"{base.directory}/wal/{META_TOPIC}")  # operators look for it long before it has a segment
             base.store.create_group(META_GROUP, META_TOPIC, encode(simple(voters, learners)))
             base.flush_now()
         if identity.state != "member":

@@ -153,6 +153,9 @@ class Node:
         """Join the cluster and open the Kafka port. Errors are explained to the user by `cli.exits`."""
         base, progress = self.base, self.progress
         await base.links.start(base.incarnation)
+        if base.config.cluster_enabled:
+            raft, text = base.config.raft, "Raft on %s: heartbeat every %d ms, election timeout %d to %d ms"
+            log.info(text, base.links.own_address, raft.heartbeat_interval_ms, raft.election_timeout_ms, raft.election_timeout_ms_max)
         joining = Joining(base, progress)
         joining.serve_peers()
         serve_remembered(base, self.health.neighbours)
