@@ -105,6 +105,27 @@ def test_a_worker_hangs_and_then_crashes_while_it_is_drained(tmp_path: Path) -> 
         assert sorted(map(int, Load(as_cluster(machine), 30)._log(topic, 30))) == list(range(30))
 
 
+def test_a_broker_above_its_critical_memory_is_restarted_in_good_order(tmp_path: Path) -> None:
+    """Even an idle one is above the threshold of this test."""
+    settings = {"CHRONIK_WORKERS_MEMORY_WARNING_PERCENT": "5", "CHRONIK_WORKERS_MEMORY_CRITICAL_PERCENT": "10", "HEALTH_CHECK_INTERVAL": "5000"}
+    with running(Machine(tmp_path, 2, **settings)) as machine:
+        wait_until("a restart", lambda: any(worker["restarts"] and worker["healthy"] for worker in machine.workers()), 300)
+        assert stats(machine)["master"]["totalCrashes"] == 0 and "workers.memory_limit" in machine.log.read_text()
+
+
+def test_a_broker_that_crashes_too_often_stays_down_until_a_signal(tmp_path: Path) -> None:
+    with running(Machine(tmp_path, 3, CHRONIK_WORKERS_MAX_CRASHES="2")) as machine:
+        others = {worker["pid"] for worker in machine.workers()[:2]}
+        for crashes in (1, 2):
+            machine.wait_healthy()
+            os.kill(machine.workers()[2]["pid"], signal.SIGKILL)
+            wait_until("the crash", lambda crashes=crashes: stats(machine)["master"]["totalCrashes"] == crashes)
+        wait_until("the circuit breaker", lambda: "stays down" in machine.log.read_text())
+        assert machine.get("/health")[0] == 503 and others < machine.pids() and "137" in machine.log.read_text()
+        machine.supervisor.send_signal(signal.SIGUSR2)
+        wait_until("the worker", lambda: machine.workers()[2]["healthy"])
+
+
 def test_the_supervisor_uses_less_than_one_percent_of_a_core(tmp_path: Path) -> None:
     """Four workers under load, default intervals, and a scrape of /metrics and /stats every 15 seconds."""
     with running(Machine(tmp_path, 4)) as machine, Load(as_cluster(machine)):
