@@ -33,7 +33,7 @@ def test_a_replaced_entry_stays_replaced_when_the_replacing_flush_is_damaged() -
     log.truncate_suffix(2)
     append(log, b"latter", 2)
     flush(store)
-    replaced_by = store._flushed_number
+    replaced_by = store.flushed_number
     append(log, b"latter too", 2)
     flush(store)
     checkpoint(store)
@@ -50,7 +50,7 @@ def test_damage_in_flushes_covered_by_a_checkpoint_is_harmless() -> None:
     flush(store)
     log.save_hard_state(3, 1)
     flush(store)
-    only_a_vote = store._flushed_number
+    only_a_vote = store.flushed_number
     append(log, b"second", 3)
     flush(store)
     checkpoint(store)
@@ -64,7 +64,7 @@ def test_damage_in_recovered_flushes_is_not_taken_for_a_torn_tail() -> None:
     fs, store, log = new_store()
     append(log, b"acknowledged", 1)
     flush(store)
-    last = store._flushed_number
+    last = store.flushed_number
     fs.crash(Random(1), "none")
     assert open_store(fs).groups[GROUP].last_index == 1
     fs.crash(Random(1), "none")
@@ -82,7 +82,7 @@ def test_a_group_with_a_damaged_creation_is_quarantined() -> None:
     log.save_hard_state(1, 2)
     append(log, b"acknowledged", 1)
     flush(store)
-    created = store._flushed_number
+    created = store.flushed_number
     while store.has_staged():
         flush(store)
     fs.crash(Random(1), "none")
@@ -100,7 +100,7 @@ def test_a_journal_file_that_is_exactly_full_is_sealed_in_the_next_one() -> None
         if not store._journal.room:
             break
     assert not store._journal.room
-    last = store._flushed_number
+    last = store.flushed_number
     store.note_idle()
     flush(store)
     fs.crash(Random(1), "none")

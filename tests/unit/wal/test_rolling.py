@@ -121,7 +121,7 @@ def test_a_log_that_lost_its_newest_state_does_not_claim_deleted_entries() -> No
     log.release(40)
     settle(store)
     commit(store, log, 3)
-    number = store._flushed_number
+    number = store.flushed_number
     checkpoint(store)
     fs.crash(Random(1), "none")
     damage_flush(fs, number)
