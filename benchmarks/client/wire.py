@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+import time
 from typing import TypeVar
 
 from confluent_kafka.admin import AdminClient
@@ -65,10 +66,16 @@ def addresses(bootstrap: str) -> list[tuple[str, int]]:
 
 
 def leaders(bootstrap: str, topic: str) -> dict[int, tuple[str, int]]:
-    """The address of each partition's leader."""
-    metadata = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0}).list_topics(topic, timeout=30)
-    brokers = {partition: metadata.brokers[about.leader] for partition, about in sorted(metadata.topics[topic].partitions.items())}
-    return {partition: (broker.host or "", broker.port) for partition, broker in brokers.items()}
+    """The address of each partition's leader. Waits for them: the broker that is asked may not have heard of a new topic yet."""
+    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    for _ in range(300):
+        metadata = admin.list_topics(topic, timeout=30)
+        known = {node: (broker.host or "", broker.port) for node, broker in metadata.brokers.items()}
+        partitions = sorted(metadata.topics[topic].partitions.items())
+        if partitions and all(about.leader in known for _, about in partitions):
+            return {partition: known[about.leader] for partition, about in partitions}
+        time.sleep(0.1)
+    raise TimeoutError(f"not all partitions of {topic} have a leader after 30 s")
 
 
 async def greet(host: str, port: int) -> Connection:
