@@ -13,13 +13,15 @@ import json
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
 
-from benchmarks.context import Context
+from benchmarks.client.wire import leaders
+from benchmarks.context import Context, WorkloadError
 from benchmarks.ports import free_base
 from benchmarks.processes import Children
 from benchmarks.results import FOLDER
@@ -34,6 +36,8 @@ PERIOD_US = 100_000
 BROKERS = (1, 2, 4, 8)
 PARTITIONS_PER_BROKER = 4
 ROUNDS = 3
+SETTLE_SECONDS = 3.0
+"""A broker gets partitions only after it has responded to a heartbeat."""
 WARM_UP_SECONDS = {"chronik": 0.5, "kafka": 4.0}
 """For each broker. A JVM has to compile its code."""
 COLOURS = {"chronik": "#1f6f8b", "kafka": "#d9822b"}
@@ -117,7 +121,11 @@ def measure(system: ProcessSystem, children: Children, brokers: int, percent: fl
     with tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-", dir=directory, ignore_cleanup_errors=True) as name:
         system.start(Path(name))
         context = Context(system, children, Path(name))
+        time.sleep(SETTLE_SECONDS)
         topic = context.create_topic(PARTITIONS_PER_BROKER * brokers, replicas=1)
+        led = Counter(leaders(system.bootstrap, topic).values())
+        if set(led.values()) != {PARTITIONS_PER_BROKER}:
+            raise WorkloadError(f"the brokers of {system.name} lead different numbers of partitions: {sorted(led.values())}")
         context.job("flood", topic=topic, seconds=WARM_UP_SECONDS[system.name] * brokers)
         with limited(system, percent):
             phases = [phase for _ in range(ROUNDS) for phase in context.phases("flood", topic=topic, seconds=seconds)]
