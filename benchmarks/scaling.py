@@ -14,8 +14,8 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psutil
@@ -28,14 +28,13 @@ from benchmarks.results import FOLDER
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
 from benchmarks.systems.processes import ProcessSystem
-from benchmarks.workloads.base import medians, rates
+from benchmarks.workloads.base import Values, medians, rates
 from broker.config import RaftConfig
 
 CGROUPS = Path("/sys/fs/cgroup")
 PERIOD_US = 100_000
-BROKERS = (1, 2, 4, 8)
+PHASES = ("produce", "fetch")
 PARTITIONS_PER_BROKER = 4
-ROUNDS = 3
 SETTLE_SECONDS = 3.0
 """A broker gets partitions only after it has responded to a heartbeat."""
 WARM_UP_SECONDS = {"chronik": 0.5, "kafka": 4.0}
@@ -115,24 +114,42 @@ def limited(system: ProcessSystem, percent: float) -> Iterator[None]:
             limit.remove()
 
 
-def measure(system: ProcessSystem, children: Children, brokers: int, percent: float, seconds: float, directory: Path | None) -> dict[str, float]:
-    """MB/s of producing and of fetching for `seconds`; medians of ROUNDS."""
+@contextmanager
+def running(name: str, brokers: int, children: Children, options: argparse.Namespace) -> Iterator[Callable[[], Values]]:
+    """Start, warm up and limit a system. Yields the function that measures the MB/s of each of PHASES once."""
+    system = Workers(children, 1 if options.usual_heartbeats else 100 / options.percent) if name == "chronik" else Kafka(children)
     system.nodes = brokers
-    with tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-", dir=directory, ignore_cleanup_errors=True) as name:
-        system.start(Path(name))
-        context = Context(system, children, Path(name))
+    with tempfile.TemporaryDirectory(prefix=f"bench-{name}-", dir=options.dir, ignore_cleanup_errors=True) as directory, ExitStack() as stack:
+        stack.callback(system.stop)
+        system.start(Path(directory))
+        context = Context(system, children, Path(directory))
         time.sleep(SETTLE_SECONDS)
         topic = context.create_topic(PARTITIONS_PER_BROKER * brokers, replicas=1)
         led = Counter(leaders(system.bootstrap, topic).values())
         if set(led.values()) != {PARTITIONS_PER_BROKER}:
-            raise WorkloadError(f"the brokers of {system.name} lead different numbers of partitions: {sorted(led.values())}")
-        context.job("flood", topic=topic, seconds=WARM_UP_SECONDS[system.name] * brokers)
-        with limited(system, percent):
-            phases = [phase for _ in range(ROUNDS) for phase in context.phases("flood", topic=topic, seconds=seconds)]
-    return medians([{f"{phase.name}_{metric}": rates(phase)[metric] for metric in ("mb_per_s", "cpu_percent")} for phase in phases])
+            raise WorkloadError(f"the brokers of {name} lead different numbers of partitions: {sorted(led.values())}")
+        context.job("flood", topic=topic, seconds=WARM_UP_SECONDS[name] * brokers)
+        stack.enter_context(limited(system, options.percent))
+        yield lambda: {phase.name: rates(phase)["mb_per_s"] for phase in context.phases("flood", topic=topic, seconds=options.seconds)}
 
 
-def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
+def measure(name: str, children: Children, options: argparse.Namespace) -> dict[int, list[Values]]:
+    """The rounds for each number of brokers. In each, they are compared with a single broker right before them: the speed of a machine changes."""
+    found: dict[int, list[Values]] = {}
+    for brokers in options.brokers:
+        with running(name, 1, children, options) as single, running(name, brokers, children, options) as several:
+            found[brokers] = [compare(single(), several()) for _ in range(options.rounds)]
+        middle = medians(found[brokers])
+        shown = ", ".join(f"{phase} {middle[f'{phase}_mb_per_s']:.1f} MB/s = {middle[f'{phase}_ratio'] / brokers:.2f} x N" for phase in PHASES)
+        print(f"[{time.strftime('%H:%M:%S')}] {name}, {brokers} brokers: {shown}", flush=True)
+    return found
+
+
+def compare(single: Values, several: Values) -> Values:
+    return {f"{phase}_mb_per_s": several[phase] for phase in PHASES} | {f"{phase}_ratio": several[phase] / single[phase] for phase in PHASES}
+
+
+def draw(found: dict[str, dict[int, list[Values]]], path: Path) -> None:
     """Rates relative to one broker, with the line of perfect scaling."""
     import matplotlib
 
@@ -140,12 +157,12 @@ def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
     from matplotlib import pyplot
 
     figure, axes = pyplot.subplots(figsize=(6, 4), layout="constrained")
-    counts = sorted({count for measured in found.values() for count in measured})
+    counts = sorted({1}.union(*found.values()))
     axes.plot(counts, counts, color="#bbbbbb", linestyle=":", label="perfect")
     for system, measured in found.items():
-        for metric, style in (("produce_mb_per_s", "-"), ("fetch_mb_per_s", "--")):
-            ratios = [measured[count][metric] / measured[counts[0]][metric] for count in measured]
-            axes.plot(list(measured), ratios, style, marker="o", color=COLOURS[system], label=f"{system}, {metric.partition('_')[0]}")
+        for phase, style in zip(PHASES, ("-", "--"), strict=True):
+            ratios = [medians(rounds)[f"{phase}_ratio"] for rounds in measured.values()]
+            axes.plot([1, *measured], [1, *ratios], style, marker="o", color=COLOURS[system], label=f"{system}, {phase}")
     axes.set_xticks(counts)
     axes.set_xlabel("brokers, each with the same small share of a core")
     axes.set_ylabel("rate, compared with one broker")
@@ -156,26 +173,20 @@ def draw(found: dict[str, dict[int, dict[str, float]]], path: Path) -> None:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scaling", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--percent", type=float, default=10.0, help="share of a core for each broker")
-    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--brokers", type=int, nargs="+", default=[2, 4, 8], help="numbers to compare with one")
     parser.add_argument("--usual-heartbeats", action="store_true", help="do not make Chronik's heartbeats rarer")
     parser.add_argument("--systems", default="chronik,kafka")
     parser.add_argument("--dir", type=Path, help="directory for the data; one in memory takes the disk out of the measurement")
     parser.add_argument("--output", type=Path, default=FOLDER / "scaling.json")
     options = parser.parse_args(arguments)
     children = Children()
-    systems = {"chronik": Workers(children, 1 if options.usual_heartbeats else 100 / options.percent), "kafka": Kafka(children)}
-    found: dict[str, dict[int, dict[str, float]]] = {name: {} for name in options.systems.split(",")}
     try:
-        for brokers in BROKERS:
-            for name, measured in found.items():
-                measured[brokers] = measure(systems[name], children, brokers, options.percent, options.seconds, options.dir)
-                shown = ", ".join(f"{metric} {value:.1f}" for metric, value in measured[brokers].items())
-                print(f"[{time.strftime('%H:%M:%S')}] {name}, {brokers} brokers: {shown}", flush=True)
+        found = {name: measure(name, children, options) for name in options.systems.split(",")}
     finally:
-        for system in systems.values():
-            system.stop()
         children.stop_all()
-    options.output.write_text(json.dumps({"percent_of_a_core": options.percent, "rates": found}, indent=1) + "\n")
+    options.output.write_text(json.dumps({"percent_of_a_core": options.percent, "rounds": found}, indent=1) + "\n")
     draw(found, options.output.with_suffix(".png"))
     return 0
 

@@ -12,6 +12,7 @@ from broker.partition.cleaning.helper import serve
 from broker.version import VERSION
 from cli import collector
 from cli.exits import Exit, StartError
+from cli.pace import paced
 from cli.parent import signal_when_parent_ends
 
 NICENESS = 10
@@ -31,5 +32,7 @@ def run(node: int, version: str) -> int:
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
     collector.resume()
-    serve(sys.stdin.buffer, sys.stdout.buffer)
+    # With PYTHONUNBUFFERED, `sys.stdout` would drop the rest of a write that a signal interrupts.
+    with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced():
+        serve(sys.stdin.buffer, sink)
     return Exit.OK

@@ -26,7 +26,7 @@ appender.out.layout.type = PatternLayout
 appender.out.layout.pattern = [%d] %p %m (%c)%n
 rootLogger.level = WARN
 rootLogger.appenderRef.out.ref = out
-logger.cleaner.name = org.apache.kafka.storage.internals.log.LogCleaner
+logger.cleaner.name = org.apache.kafka.storage.internals.log.LogCleaner$CleanerThread
 logger.cleaner.level = INFO
 """
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
 from operator import truediv
@@ -16,7 +17,10 @@ SEGMENTS = 20
 """Of each log. The last one is not compacted."""
 ROUNDS = 3
 STATE_KEYS = 5_000_000
-PRODUCER_RATE, PRODUCER_SECONDS = 500, 4.0
+PRODUCER_ROUNDS = 5
+PRODUCER_RATE = 200
+"""Three nodes and the client need most of a core for it."""
+PRODUCER_SECONDS = 5.0
 """Shorter than the compaction."""
 
 
@@ -25,8 +29,8 @@ def waiting_for_compaction(records: int) -> dict[str, str]:
     return {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "1", "segment.bytes": str(max(1 << 20, records * RECORD_BYTES // SEGMENTS))}
 
 
-def fill(context: Context, replicas: int, records: int) -> str:
-    topic = context.create_topic(1, replicas, waiting_for_compaction(records))
+def fill(context: Context, records: int) -> str:
+    topic = context.create_topic(1, 1, waiting_for_compaction(records))
     context.job("keyed", topic=topic, partitions=1, records=records, keys=KEYS, size=RECORD_BYTES)
     return topic
 
@@ -48,10 +52,10 @@ def compact(context: Context, topic: str) -> float:
 def speed(context: Context) -> Values:
     """Compact one replica of a topic, which uses one thread. Medians of ROUNDS topics, after a smaller one as warm-up."""
     context.configure("", log_cleaner_backoff_ms="200")
-    compact(context, fill(context, 1, context.amount(RECORDS // 5)))
+    compact(context, fill(context, context.amount(RECORDS // 5)))
     rounds = []
     for _ in range(ROUNDS):
-        topic = fill(context, 1, context.amount(RECORDS))
+        topic = fill(context, context.amount(RECORDS))
         time.sleep(2)
         meter = context.meter()
         extra_mb = compact(context, topic)
@@ -62,24 +66,26 @@ def speed(context: Context) -> Values:
 
 
 def producers(context: Context) -> Values:
-    """Latency at PRODUCER_RATE while the three nodes compact a log, and before that. Medians of ROUNDS."""
+    """Latency of a topic with three replicas during the compaction of `speed`, and right before it. Medians of PRODUCER_ROUNDS."""
     context.configure("", log_cleaner_backoff_ms="200")
     target = context.create_topic(6)
+    topics = [fill(context, context.amount(RECORDS)) for _ in range(PRODUCER_ROUNDS)]
+    os.sync()
 
     def measure(suffix: str) -> Values:
         timed = context.job("latency", topic=target, partitions=6, rate=PRODUCER_RATE, seconds=PRODUCER_SECONDS * context.scale)
         return {name + suffix: timed.values[name] for name in ("p50_ms", "p99_ms")}
 
+    measure("")  # as warm-up
     rounds = []
-    for _ in range(ROUNDS):
-        topic = fill(context, 3, context.amount(RECORDS))
-        time.sleep(2)
+    for topic in topics:
         rounds.append(measure(""))
         context.configure(topic, min_cleanable_dirty_ratio="0.01")
         rounds.append(measure("_compacting"))
-        if len(context.system.compactions(topic)) == 3:
-            raise WorkloadError("all compactions ended before the measurement")
-        wait_until(f"the compaction of {topic}", lambda topic=topic: len(context.system.compactions(topic)) == 3, 600)  # type: ignore[misc]
+        if context.system.compactions(topic):
+            raise WorkloadError("the compaction ended before the measurement")
+        wait_until(f"the compaction of {topic}", lambda topic=topic: bool(context.system.compactions(topic)), 600)  # type: ignore[misc]
+        rounds.append({"seconds": context.system.compactions(topic)[0]})
     return medians(rounds)
 
 

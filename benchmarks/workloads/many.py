@@ -67,4 +67,4 @@ def _wait_led(context: Context, partitions: int, without: int = -1) -> None:
 
 def many() -> list[Workload]:
     able = needs("pids", "administer", "restart")
-    return [Workload(f"{count:,} partitions", partial(many_partitions, partitions=count), able, count) for count in (1000, 10_000, 30_000)]
+    return [Workload(f"{count:,} partitions", partial(many_partitions, partitions=count), able, count) for count in (1000, 3000, 10_000, 30_000)]
