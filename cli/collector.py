@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable
 
-YOUNG_OBJECTS = 10_000
+YOUNG_OBJECTS = 2_000
 """New objects before a young collection: at most some MiB of garbage. Python's default is 700."""
 START_LIMIT_S = 15.0
 """The collector is switched on after this time, even if the node is not ready."""
@@ -21,7 +21,7 @@ SETTLED_S = 10.0
 def pause() -> None:
     """Switch the collector off while a node starts: it would find almost no garbage."""
     gc.disable()
-    gc.set_threshold(YOUNG_OBJECTS, 20, 20)
+    gc.set_threshold(YOUNG_OBJECTS, 3, 500)
 
 
 def resume() -> None:

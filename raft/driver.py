@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from random import Random
 from typing import NamedTuple
@@ -72,6 +73,8 @@ class Driver:
         self._timing = settings.timing
         self._next_beat_ms = 0
         self._last_tick_ms = 0
+        self._timer = 0  # number of the timer that counts
+        self._sleeping = False
         context = self.context = Context(world.clock, world.disk, settings.timing, self._turn, events.on_fatal)
         self.peers = context.peers
         self.catching_up = CatchingUp(context, self.groups, settings.max_waiting_bytes, settings.max_catch_up_bytes)
@@ -91,7 +94,7 @@ class Driver:
     def start(self) -> None:
         """Start the timer. Groups may be opened before or after."""
         self._last_tick_ms = self._next_beat_ms = self.clock.now_ms()
-        self.clock.call_later(self._timing.tick_interval, self._tick)
+        self._set_timer(self._last_tick_ms)
 
     def stop(self) -> None:
         """Stop: no message, flush or callback after this call."""
@@ -141,6 +144,10 @@ class Driver:
     def is_open(self, group: RaftGroup) -> bool:
         return not self.context.stopped and not group.closed
 
+    def is_writing(self) -> bool:
+        """Whether entries wait for an fsync here, or for followers."""
+        return self.flushing.out or self.context.uncommitted_entries > 0
+
     def schedule_turn(self) -> None:
         self.context.schedule_turn()
 
@@ -169,6 +176,8 @@ class Driver:
             for group in touched:
                 if not group.closed:
                     group.advance()
+            if self._sleeping and not self._is_idle():
+                self._set_timer(self.clock.now_ms())
             self.flushing.start_background()
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
@@ -257,9 +266,9 @@ class Driver:
 
     # Timer
 
-    def _tick(self) -> None:
+    def _tick(self, timer: int) -> None:
         context = self.context
-        if context.stopped:
+        if context.stopped or timer != self._timer:
             return
         try:
             now, timing = self.clock.now_ms(), self._timing
@@ -278,7 +287,17 @@ class Driver:
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
             return
-        self.clock.call_later(timing.tick_interval, self._tick)
+        self._set_timer(now)
+
+    def _is_idle(self) -> bool:
+        return self.flushing.at_rest and not self.context.touched and not self.elections.has_timers
+
+    def _set_timer(self, now: int) -> None:
+        """Replace the timer of the next tick. An idle driver sleeps until its next heartbeat, or until a turn has work."""
+        self._timer += 1
+        self._sleeping = self._is_idle()
+        delay_ms = max(self._next_beat_ms - now, 1) if self._sleeping else self._timing.tick_interval
+        self.clock.call_later(delay_ms, partial(self._tick, self._timer))
 
     def _on_beat(self, now: int) -> None:
         # `_process` reports leaders, and listeners may open or close groups, which changes these tables: iterate over copies.

@@ -86,6 +86,11 @@ class Flushing:
         return self._job is not None
 
     @property
+    def at_rest(self) -> bool:
+        """Whether nothing was written for a while."""
+        return self._sealed and self._job is None
+
+    @property
     def running_ms(self) -> int:
         """How long the running flush has taken so far."""
         return self._clock.now_ms() - self._started_ms if self._job is not None else 0

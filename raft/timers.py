@@ -52,6 +52,9 @@ class Timers:
     def is_armed(self, group: GroupId, kind: TimerKind) -> bool:
         return (group, kind) in self._armed
 
+    def any_armed(self) -> bool:
+        return bool(self._armed)
+
     def forget(self, group: GroupId) -> None:
         for kind in TimerKind:
             self.disarm(group, kind)

@@ -68,7 +68,7 @@ def handle(services: Services, request: Request, body: AddPartitionsToTxnRequest
 
 
 def _add_or_verify(services: Services, asked: AddPartitionsToTxnTransaction, done: Errors) -> None:
-    partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
+    partitions = list({(topic.name, index): None for topic in asked.topics for index in topic.partitions})
     producer = (asked.producer_id, asked.producer_epoch)
     if not asked.transactional_id:
         done(dict.fromkeys(partitions, ErrorCode.INVALID_REQUEST))
@@ -85,18 +85,12 @@ def _add_or_verify(services: Services, asked: AddPartitionsToTxnTransaction, don
 
 
 def _topics(topics: list[AddPartitionsToTxnTopic], errors: dict[TopicPartition, ErrorCode], version: int) -> list[AddPartitionsToTxnTopicResult]:
-    return [
-        AddPartitionsToTxnTopicResult(
-            name=topic.name,
-            results_by_partition=[
-                AddPartitionsToTxnPartitionResult(
-                    partition_index=index, partition_error_code=_code(errors.get((topic.name, index), ErrorCode.UNKNOWN_SERVER_ERROR), version)
-                )
-                for index in topic.partitions
-            ],
-        )
-        for topic in topics
-    ]
+    """As in Kafka, a partition that was named several times has one result."""
+    codes = {error: _code(error, version) for error in {*errors.values()}}
+    results: dict[str, list[AddPartitionsToTxnPartitionResult]] = {name: [] for name in {topic.name: None for topic in topics}}
+    for (name, index), error in errors.items():
+        results[name].append(AddPartitionsToTxnPartitionResult(partition_index=index, partition_error_code=codes[error]))
+    return [AddPartitionsToTxnTopicResult(name=name, results_by_partition=found) for name, found in results.items()]
 
 
 def _code(error: ErrorCode, version: int) -> int:

@@ -21,6 +21,7 @@ from broker.memory import MemoryBudget
 from broker.network.dispatcher import Dispatcher
 from broker.network.request import Handler, Request, Route
 from broker.protocol._generated import (
+    add_partitions_to_txn,
     alter_configs,
     alter_partition_reassignments,
     alter_replica_log_dirs,
@@ -49,13 +50,14 @@ from broker.protocol._generated import (
 )
 from broker.protocol.errors import ProtocolError
 from broker.protocol.message import Message, Structure
+from wal.entry import Buffer
 
 LARGE_BYTES = 2 * 1024
 """Requests above this size are split. One of this size takes some milliseconds."""
 INLINE_BYTES = 8 * 1024
 """Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""
 WHOLE_BYTES = 64 * 1024
-"""The same for requests that cannot be split. Their handlers do less for each element, and members of groups must not wait for large requests."""
+"""Requests that cannot be split may have any number of elements up to this size. Their handlers do less for each element."""
 ELEMENTS = 25
 """Usual number in a part. Records that have been fsynced wait for the part that is being processed."""
 PART_BYTES = 8 * 1024
@@ -63,9 +65,9 @@ PART_BYTES = 8 * 1024
 TOGETHER_MAX = 5_000
 """Elements that a handler gets at once: the settings of one resource, the partitions of one transaction, the members of one group."""
 DECODED_FACTOR = 50
-SWITCH_SECONDS = 0.0002
+SWITCH_SECONDS = 0.00005
 """Python's default is 5 ms. The event loop would wait for this long after each of its system calls."""
-REST_FACTOR = 3
+REST_FACTOR = 9
 """After each computation, no further large request begins for this multiple of its time. The thread and the event loop share one interpreter."""
 REST_NS_MAX = 1_000_000_000
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
@@ -118,6 +120,17 @@ SHAPES: dict[int, Sequence[tuple[int, Shape]]] = {
             0,
             Shape(
                 offset_for_leader_epoch.OffsetForLeaderEpochRequest, offset_for_leader_epoch.OffsetForLeaderEpochResponse, _PARTITIONS, _PARTITIONS
+            ),
+        ),
+    ),
+    24: (
+        (
+            4,
+            Shape(
+                add_partitions_to_txn.AddPartitionsToTxnRequest,
+                add_partitions_to_txn.AddPartitionsToTxnResponse,
+                ("transactions",),
+                ("results_by_transaction",),
             ),
         ),
     ),
@@ -201,42 +214,59 @@ class LargeRequests:
         elif route.request_type is None:
             return
 
-        limit_bytes = LARGE_BYTES * shapes[0][1].elements // ELEMENTS if shapes else WHOLE_BYTES
+        limit_bytes = LARGE_BYTES * shapes[0][1].elements // ELEMENTS if shapes else INLINE_BYTES
 
         def run(request: Request) -> Coroutine[Any, Any, None] | None:
-            if request.size <= limit_bytes:
+            size = request.size - request.position
+            if size <= limit_bytes:
+                return handle(request)
+            shape = next((shape for first, shape in shapes if request.api_version >= first), None)
+            if shape is None and size <= INLINE_BYTES:
                 return handle(request)
             request.exclusive = True
-            shape = next((shape for first, shape in shapes if request.api_version >= first), None)
-            return self._process(request, shape, handle)
+            return self._in_parts(request, shape, handle) if shape is not None else self._as_whole(request, handle)
 
         route.handle = run
 
-    async def _process(self, request: Request, shape: Shape | None, handle: Handler) -> None:
-        if request.size > INLINE_BYTES:
-            async with self._beginning.hold(request.connection.turns.start_of(request.connection)):
-                await asyncio.sleep(max(self._rest_until_ns - request.route.now_ns(), 0) * 1e-9)
-                parts = await self._compute(request, request.size, _split, request, shape)
+    async def _decode(self, request: Request, work: Callable[..., Result], *arguments: Any) -> Result:
+        """Return `work(request, *arguments)`. Large requests wait for each other; that of the connection which has used the least time is first."""
+        if request.size <= INLINE_BYTES:
+            return work(request, *arguments)
+        share = request.connection.administrative
+        async with self._beginning.hold(share.turns.start_of(share)):
+            await asyncio.sleep(max(self._rest_until_ns - request.route.now_ns(), 0) * 1e-9)
+            return await self._compute(request, request.size, work, request, *arguments)
+
+    async def _as_whole(self, request: Request, handle: Handler) -> None:
+        """The handler gets the request right after the thread: a decoded one takes too much memory to wait."""
+        part = _part_of(request, request.buffer[request.position :])
+        part.decoded = await self._decode(request, _decode_whole)
+        response = None if request.done else await self._handle_part(part, handle)
+        if response is None:
+            request.close()
         else:
-            parts = _split(request, shape)
+            request.reply(response)
+
+    async def _in_parts(self, request: Request, shape: Shape, handle: Handler) -> None:
+        parts = await self._decode(request, _split, shape)
         with self._counted(parts), self._counted([]) as responses:
             size = 0
             for body in parts:
                 await _turn_of(request)
                 if request.done:
                     return  # the client has disconnected
-                part = await self._handle_part(request, handle, body, bool(responses))
-                if part is None:
+                response = await self._handle_part(_part_of(request, body, continues=bool(responses)), handle)
+                if response is None:
                     request.close()
                     return
-                responses.append(b"".join(part.parts)[part.head_bytes :])
-                size += len(responses[-1])
-                self._memory.add(len(responses[-1]))
+                responses.append(response)
+                size += len(response)
+                self._memory.add(len(response))
                 if size > RESPONSE_BYTES_MAX or self._budget.nearly_used_up:
                     raise ProtocolError("the response takes too much memory; request less at a time")
             if len(responses) == 1:
                 request.reply(responses[0])
-            elif shape is not None and responses:
+            elif responses:
                 request.reply(await self._compute(request, size, _join, responses, shape, request.api_version))
 
     @contextmanager
@@ -271,14 +301,12 @@ class LargeRequests:
                     gc.enable()
                 self._memory.add(-held)
                 end_ns = request.route.now_ns()
-                request.connection.spent_ns += end_ns - start_ns
+                share = request.connection.administrative
+                share.turns.charge(share, end_ns - start_ns, end_ns)
                 self._rest_until_ns = end_ns + min(REST_FACTOR * (end_ns - start_ns), REST_NS_MAX)
 
-    async def _handle_part(self, request: Request, handle: Handler, body: bytes, continues: bool) -> Request | None:
-        """Let the handler respond to `body`. None if it closes the connection."""
-        part = Request(request.connection, request.route, request.api_version, request.correlation_id, body)
-        part.client_id = request.client_id
-        part.continues = continues
+    async def _handle_part(self, part: Request, handle: Handler) -> bytes | None:
+        """Return the body of the handler's response. None if it closes the connection."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         part.ended = lambda _: None if ended.done() else ended.set_result(None)
 
@@ -290,48 +318,70 @@ class LargeRequests:
 
         await self._dispatcher.supervise(part, until_ended())
         part.on_end = part.error_response = None  # they refer back to the part; saves the garbage collector work
-        return None if part.close_after or not part.parts else part
+        return None if part.close_after or not part.parts else b"".join(part.parts)[part.head_bytes :]
+
+
+def _part_of(request: Request, body: Buffer, continues: bool = False) -> Request:
+    part = Request(request.connection, request.route, request.api_version, request.correlation_id, body)
+    part.client_id = request.client_id
+    part.continues = continues
+    return part
 
 
 async def _turn_of(request: Request) -> None:
     """Wait until the connection is the next. One part of all large requests begins in a turn of the event loop."""
     turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    turns = request.connection.turns
+    share = request.connection.administrative
 
     def begin() -> None:
-        turns.end()
+        share.turns.end()
         if not turn.done():
             turn.set_result(None)
 
-    turns.wait(request.connection, begin)
+    share.turns.wait(share, begin)
     await turn
 
 
-def _split(request: Request, shape: Shape | None) -> list[bytes]:
-    """Bodies of the requests that `request` is split into. Raises ProtocolError if one has too many elements. Runs on a thread."""
-    request_type = request.route.request_type if shape is None else shape.request
+def _decode_whole(request: Request) -> Message | None:
+    """None if the client has disconnected. Raises ProtocolError if there are too many elements. Runs on a thread."""
+    request_type = request.route.request_type
     buffer = request.buffer  # before the check: it is released when the client disconnects
     if request.done or request_type is None:
-        return []
+        return None
     body, _ = request_type.decode(buffer, request.position, request.api_version)
     if request.route.key in PAGES:
         body = PAGES[request.route.key](body)
+    if request.size > WHOLE_BYTES:
+        _check_elements(body)
+    return body
+
+
+def _check_elements(body: Message) -> None:
+    count = elements_of(body)
+    if count > TOGETHER_MAX:
+        raise ProtocolError(f"{count} elements belong together, at most {TOGETHER_MAX} are allowed; send several smaller requests")
+
+
+def _split(request: Request, shape: Shape) -> list[bytes]:
+    """Bodies of the requests that `request` is split into. Raises ProtocolError if one has too many elements. Runs on a thread."""
+    buffer = request.buffer  # before the check: it is released when the client disconnects
+    if request.done:
+        return []
+    body, _ = shape.request.decode(buffer, request.position, request.api_version)
     parts = encode_parts(body, shape, request.api_version)
     _discard(body)
     return parts
 
 
-def encode_parts(body: Message, shape: Shape | None, version: int) -> list[bytes]:
+def encode_parts(body: Message, shape: Shape, version: int) -> list[bytes]:
     """Split `body` into requests that a handler processes in some milliseconds each."""
     parts: list[bytes] = []
     size = 0
-    for part in [body] if shape is None else split(body, shape.request_lists, shape.elements):
-        count = elements_of(part)
-        if count > TOGETHER_MAX:
-            raise ProtocolError(f"{count} elements belong together, at most {TOGETHER_MAX} are allowed; send several smaller requests")
+    for part in split(body, shape.request_lists, shape.elements):
+        _check_elements(part)
         encoded = [part.encode(version)]
-        excess = len(encoded[0]) * ELEMENTS // (PART_BYTES * shape.elements) if shape is not None else 0
-        if shape is not None and excess:
+        excess = len(encoded[0]) * ELEMENTS // (PART_BYTES * shape.elements)
+        if excess:
             fewer = max(_count(part, shape.request_lists) // (excess + 1), 1)
             encoded = [smaller.encode(version) for smaller in split(part, shape.request_lists, fewer)]
         parts += encoded

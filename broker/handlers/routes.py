@@ -126,7 +126,8 @@ def _route(key: int, versions: tuple[int, int], request_type: type[Message], run
 
 
 def _decode(request: Request, request_type: type[Body], on_error: OnBodyError[Body] | None) -> Body:
-    body, _ = request_type.decode(request.buffer, request.position, request.api_version)
+    decoded, request.decoded = request.decoded, None
+    body = decoded if isinstance(decoded, request_type) else request_type.decode(request.buffer, request.position, request.api_version)[0]
     if on_error is not None:
         request.error_response = lambda code, message: on_error(body, code, message).encode(request.api_version)
     return body

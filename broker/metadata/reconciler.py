@@ -25,7 +25,9 @@ COORDINATOR_REBALANCE_AFTER_MS = 60_000
 again."""
 REBALANCE_PAUSE_MS = 30_000
 """Pause of a group after a leadership transfer was requested."""
-TRANSFERS_PER_PLAN_MAX = 4
+TRANSFERS_PER_PLAN_MIN, TRANSFERS_PER_PLAN_MAX = 4, 250
+PARTITIONS_PER_TRANSFER = 40
+"""Between these limits a plan moves one in so many leaderships. A third of all return in 14 plans."""
 LOST_AFTER_MS = 30_000
 """How long a broker must be dead before another one gets its vote on `__meta`. A restart moves nothing."""
 
@@ -279,9 +281,7 @@ class Reconciler:
                     ready.append((since_ms, group, leader, preferred))
         self._fit_since_ms = fit_since_ms
         self._transfer_after_ms = {group: at_ms for group, at_ms in self._transfer_after_ms.items() if at_ms > now_ms}
-        ready.sort()
-        for _, group, _, _ in ready[:TRANSFERS_PER_PLAN_MAX]:
+        ready = sorted(ready)[: min(max(len(leaders) // PARTITIONS_PER_TRANSFER, TRANSFERS_PER_PLAN_MIN), TRANSFERS_PER_PLAN_MAX)]
+        for _, group, _, _ in ready:
             self._transfer_after_ms[group] = now_ms + REBALANCE_PAUSE_MS
-        return [
-            TransferLeader(group, leader, preferred, "preferred leader is back") for _, group, leader, preferred in ready[:TRANSFERS_PER_PLAN_MAX]
-        ]
+        return [TransferLeader(group, leader, preferred, "preferred leader is back") for _, group, leader, preferred in ready]

@@ -19,12 +19,13 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from broker.memory import MemoryAccount, MemoryBudget
+from broker.network.deadlines import Deadlines
 from broker.network.limits import ConnectionLimits, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
-from broker.network.request import Request
+from broker.network.request import STEADY_KEYS, Request
 from broker.network.stats import NetworkStats
-from broker.network.turns import Turns
+from broker.network.turns import Share, Turns
 from broker.security.acls import Rights
 from broker.security.session import Session
 from wal.entry import Buffer
@@ -34,7 +35,6 @@ log = logging.getLogger("chronik_server")
 _SIZE = struct.Struct(">i")
 _SMALLEST_FRAME = 4  # of a login after SaslHandshake 0; a request has at least 8 bytes, which the dispatcher checks
 _JOIN_BYTES = 32 * 1024
-CLOSE_SWEEPS = 2  # a closing connection whose client does not read its last responses is aborted after so many sweeps
 _PRODUCE_PREFIX = b"\x00\x00"
 OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
 """Size limit of requests other than Produce. A larger one is refused before it is received."""
@@ -63,7 +63,8 @@ class Listener(Protocol):
     limits: ConnectionLimits
     stats: NetworkStats
     pressure: Pressure
-    turns: Turns
+    steady_turns: Turns
+    administrative_turns: Turns
     budget: MemoryBudget
     memory: MemoryAccount
     dispatch: Callable[[Connection, Buffer], None]
@@ -98,14 +99,14 @@ class Connection(asyncio.BufferedProtocol):
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
     - `_unsent_bytes`: bytes written since the socket's write buffer was last empty.
     - `held_bytes`: memory last reported to the budget.
-    - `turn_ns`: time that its requests have taken in this turn of the event loop. `spent_ns`: see `broker.network.turns`.
+    - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
     - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
     - `dispatch`: handles complete frames; before a login, only its own. `session`: the login. `rights`: see `broker.handlers.authorization`.
     """
 
     __slots__ = (
-        "_close_sweeps",
         "_closed",
+        "_deadlines",
         "_dispatching",
         "_frame",
         "_head",
@@ -118,27 +119,25 @@ class Connection(asyncio.BufferedProtocol):
         "_turn_scheduled",
         "_unsent_bytes",
         "_unsplit_ns",
+        "_used_until_ns",
         "_waiting",
         "_waiting_bytes",
-        "active",
+        "administrative",
         "blocked",
         "dispatch",
         "frame_limit_bytes",
         "held_bytes",
         "in_flight_bytes",
-        "last_active_ms",
         "local_host",
         "local_port",
-        "partial_since_ms",
         "peer",
         "produces",
         "received_ns",
         "rights",
         "session",
         "slots",
-        "spent_ns",
+        "steady",
         "turn_ns",
-        "turns",
     )
 
     def __init__(self, listener: Listener) -> None:
@@ -160,16 +159,13 @@ class Connection(asyncio.BufferedProtocol):
         self._dispatching = False
         self._reading = True
         self._closed = False
-        self._close_sweeps = -1  # sweeps since `close` was called; -1 = not called
+        self._deadlines = Deadlines()
         self.slots: deque[Request] = deque()
         self.in_flight_bytes = self.blocked = 0
-        self.turns = listener.turns
-        self.turn_ns = self.spent_ns = self.received_ns = 0
+        self.steady, self.administrative = Share(listener.steady_turns), Share(listener.administrative_turns)
+        self.turn_ns = self._used_until_ns = self.received_ns = 0
         self.produces = False
         self.frame_limit_bytes = listener.limits.frame_bytes
-        self.active = True
-        self.last_active_ms = 0
-        self.partial_since_ms = -1  # when a sweep first saw the present partial frame; -1 = none
         self.peer = "?"
         self.local_host = ""
         self.local_port = 0
@@ -238,7 +234,7 @@ class Connection(asyncio.BufferedProtocol):
     def close(self) -> None:
         """Close after sending the finished responses; drop the other requests. `sweep` aborts the connection if the client does not read."""
         self.blocked |= BLOCKED_CLOSING
-        self._close_sweeps = max(self._close_sweeps, 0)
+        self._deadlines.closing = True
         if self._transport is not None:
             self._flush()
             self._transport.close()
@@ -267,7 +263,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.blocked & BLOCKED_CLOSING:
             return
         self._listener.stats.bytes_in += nbytes
-        self.active = True
+        self._deadlines.active = True
         self.turn_ns = 0
         self._dispatching = True
         if self._frame is None:
@@ -296,7 +292,7 @@ class Connection(asyncio.BufferedProtocol):
             self._grow_frame(frame)
             return
         self._frame = None
-        self.partial_since_ms = -1
+        self._deadlines.partial_since_ms = -1
         self._largest_frame = max(self._largest_frame, frame.length)
         buffer = frame.buffer
         self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
@@ -336,7 +332,7 @@ class Connection(asyncio.BufferedProtocol):
                     return
                 known = length <= self._largest_frame and length <= self._listener.budget.free_bytes // 2
                 self._frame = PartialFrame(view[start:end], length, at_once=known)
-                self.partial_since_ms = -1
+                self._deadlines.partial_since_ms = -1
                 return
             # Produce keeps the buffer and writes into it. For all others `bytes` are faster to decode.
             self._received(memoryview(bytearray(view[start:stop])) if view[start] | view[start + 1] == 0 else bytes(view[start:stop]))
@@ -347,7 +343,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._unsplit_ns = time.perf_counter_ns()  # hundreds of connections may have hundreds of small requests each
                 break
         self._head = bytes(view[position:end])
-        self.partial_since_ms = -1
+        self._deadlines.partial_since_ms = -1
 
     def _received(self, frame: Buffer) -> None:
         """Dispatch a complete frame, or queue it while the connection is blocked."""
@@ -355,8 +351,8 @@ class Connection(asyncio.BufferedProtocol):
             self.produces = True
             if self._listener.pressure.paused:
                 self.blocked |= BLOCKED_PRESSURE
-        elif self.turns.full:
-            self.end_turn()
+        elif not self.blocked and (self.steady.turns.full or self.administrative.turns.full):
+            self._wait_if_full(frame)
         if self.blocked:
             self._waiting.append((frame, time.perf_counter_ns()))
             self._waiting_bytes += len(frame)
@@ -419,19 +415,26 @@ class Connection(asyncio.BufferedProtocol):
     def used(self, elapsed_ns: int, now_ns: int, administrative: bool) -> None:
         """A request has held the event loop. See `Turns.charge`."""
         if self._dispatching and self.turn_ns:
-            elapsed_ns = now_ns - self.turns.last_ns  # all of it was spent on this request, and on the response to the one before
+            elapsed_ns = now_ns - self._used_until_ns  # all of it was spent on this request, and on the response to the one before
         else:
             elapsed_ns += AROUND_NS
-        self.turns.charge(self, elapsed_ns, now_ns, administrative)
+        share = self.administrative if administrative else self.steady
+        share.turns.charge(share, elapsed_ns, now_ns)
+        self._used_until_ns = now_ns
         self.turn_ns += elapsed_ns
         if self.turn_ns > TURN_SHARE_NS:
-            self.end_turn()
+            self._end_turn(self.steady)  # the next request may be a steady one
 
-    def end_turn(self) -> None:
-        """Handle further requests when this connection is the next in `Turns`."""
+    def _wait_if_full(self, frame: Buffer) -> None:
+        share = self.steady if frame[1] in STEADY_KEYS else self.administrative
+        if share.turns.full:
+            self._end_turn(share)
+
+    def _end_turn(self, share: Share) -> None:
+        """Handle further requests when this connection is the next in the queue of `share`."""
         if not self.blocked & BLOCKED_TURN:
             self.blocked |= BLOCKED_TURN
-            self.turns.wait(self, self._take_turn)
+            share.turns.wait(share, self._take_turn)
 
     def _take_turn(self) -> None:
         self.blocked &= ~BLOCKED_TURN
@@ -463,12 +466,11 @@ class Connection(asyncio.BufferedProtocol):
         if (waiting or self._unsplit_ns) and not self.blocked:
             self._dispatching = True
             while waiting and not self.blocked:
-                if waiting[0][0][:2] == _PRODUCE_PREFIX:
-                    if self._listener.pressure.paused:
-                        self.blocked |= BLOCKED_PRESSURE
-                        break
-                elif self.turns.full:
-                    self.end_turn()
+                if waiting[0][0][:2] != _PRODUCE_PREFIX:
+                    self._wait_if_full(waiting[0][0])
+                elif self._listener.pressure.paused:
+                    self.blocked |= BLOCKED_PRESSURE
+                if self.blocked:
                     break
                 frame, self.received_ns = waiting.popleft()
                 self._waiting_bytes -= len(frame)
@@ -567,34 +569,22 @@ class Connection(asyncio.BufferedProtocol):
             return
         self._reading = wanted
         if wanted:
-            self.partial_since_ms = -1
+            self._deadlines.partial_since_ms = -1
             transport.resume_reading()
         else:
             transport.pause_reading()
 
     def sweep(self, now_ms: int, idle_ms: int) -> None:
         """Called every few seconds: close the connection if it is idle for `idle_ms` (-1 = never) or sends a request too slowly."""
-        limits = self._listener.limits
-        if self._close_sweeps >= 0:
-            self._close_sweeps += 1
-            if self._close_sweeps > CLOSE_SWEEPS and self._transport is not None:
+        listener, deadlines, arrived = self._listener, self._deadlines, self.partial_frame_bytes
+        if deadlines.closing:
+            if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()
-            return
-        if self.active or self.slots:
-            self.active = False
-            self.last_active_ms = now_ms
-        arrived = self.partial_frame_bytes
-        if not arrived or not self._reading:
-            self.partial_since_ms = -1
-        elif self.partial_since_ms < 0:
-            self.partial_since_ms = now_ms
-        elif now_ms - self.partial_since_ms >= limits.slow_frame_ms + arrived // limits.slow_frame_bytes_per_ms:
-            self._listener.stats.connections_closed_slow += 1
-            self._listener.warn(
-                f"connection from {self.peer} closed: a request is incomplete for {now_ms - self.partial_since_ms} ms ({arrived} bytes received)"
-            )
+        elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
+            listener.stats.connections_closed_slow += 1
+            waited_ms = now_ms - deadlines.partial_since_ms
+            listener.warn(f"connection from {self.peer} closed: a request is incomplete for {waited_ms} ms ({arrived} bytes received)")
             self.close()
-            return
-        if 0 <= idle_ms <= now_ms - self.last_active_ms:
-            self._listener.stats.connections_closed_idle += 1
+        elif deadlines.idle_ms(now_ms, bool(self.slots)) >= idle_ms >= 0:
+            listener.stats.connections_closed_idle += 1
             self.close()

@@ -31,6 +31,8 @@ SWEEP_MS = 5_000
 WARNINGS_PER_SWEEP = 20
 BACKLOG = 128
 """Connections that wait to be accepted. The event loop accepts all of them in one turn, which takes about 0.1 ms for each."""
+REST_FACTOR = 3
+"""Administrative requests get a quarter of the time."""
 CROWDED_IDLE_MS = 30_000
 """Idle limit of a connection while more than half of the allowed connections are open."""
 
@@ -56,6 +58,7 @@ class KafkaListener:
         "_tls",
         "_warnings",
         "_warnings_dropped",
+        "administrative_turns",
         "budget",
         "call_soon",
         "dispatch",
@@ -67,7 +70,7 @@ class KafkaListener:
         "pressure",
         "receive_view",
         "stats",
-        "turns",
+        "steady_turns",
     )
 
     def __init__(
@@ -91,7 +94,8 @@ class KafkaListener:
         self.opened: Callable[[Connection], None] = lambda connection: None
         """Called for each new connection, before its first request."""
         self.call_soon: Callable[[Callable[[], None]], Any] = clock.call_soon
-        self.turns = Turns(lambda callback: self.call_soon(callback), clock.call_later)
+        self.steady_turns = Turns(lambda callback: self.call_soon(callback), clock.call_later, 0)
+        self.administrative_turns = Turns(lambda callback: self.call_soon(callback), clock.call_later, REST_FACTOR)
         self._connections: set[Connection] = set()
         self.budget = budget if budget is not None else MemoryBudget(UNBOUNDED_BYTES)
         self.memory = self.budget.account("clients")
@@ -177,7 +181,6 @@ class KafkaListener:
         if reason:
             self._refused(f"connection from {connection.peer} refused: {reason}")
             return False
-        connection.last_active_ms = self._clock.now_ms()
         self._connections.add(connection)
         self.stats.connections += 1
         self.stats.connections_opened += 1

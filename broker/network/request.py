@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from broker.network.stats import ApiStats
-from broker.network.turns import Turns
+from broker.network.turns import Share
 from broker.protocol.message import Message
 from broker.security.acls import Rights
 from broker.security.session import Session
@@ -26,8 +26,8 @@ NEVER_FLEXIBLE = 1 << 15
 REQUEST_BYTES_MAX = 512 * 1024
 """Default size limit of a request, which is decoded in one turn of the loop. Enough for a Fetch of 15,000 partitions."""
 PRODUCE_KEY = 0
-STEADY_KEYS = frozenset((PRODUCE_KEY, 1, 8, 12))
-"""Requests that ordinary clients send all the time: Produce, Fetch, OffsetCommit, Heartbeat. All others are administrative."""
+STEADY_KEYS = frozenset((PRODUCE_KEY, 1, 8, 12, 24, 25, 26, 28))
+"""Requests that ordinary clients send all the time: Produce, Fetch, OffsetCommit, Heartbeat, those of a transaction. Others are administrative."""
 API_VERSIONS_KEY = 18
 
 _PREFIX = struct.Struct(">ii")
@@ -45,8 +45,8 @@ class ClientConnection(Protocol):
     local_port: int
     received_ns: int
     """When the request that is being handled was received, 0 if it did not have to wait."""
-    spent_ns: int
-    turns: Turns
+    steady: Share
+    administrative: Share
     session: Session | None
     rights: Rights | None
     """Those that were found last; only `broker.handlers.authorization` reads them."""
@@ -119,6 +119,7 @@ class Request:
     Callbacks of partitions, timers and the loop catch their exceptions and pass them to `fail`.
 
     `buffer[position:]` is the body: a writable memoryview for Produce, `bytes` for all others. It is released when the request ends.
+    `decoded`: the body, if a thread has decoded it already.
     `error_response(code, message)`: encoded error response of this API, set once the body is decoded.
     `on_end`: releases what the handler holds if the client disconnects or the handler fails.
     `exclusive`: later requests of the connection wait until this one ends, or until `connection.resume` is called.
@@ -136,6 +137,7 @@ class Request:
         "connection",
         "continues",
         "correlation_id",
+        "decoded",
         "done",
         "ended",
         "error_response",
@@ -158,6 +160,7 @@ class Request:
         self.buffer: Buffer = buffer
         self.size = len(buffer)
         self.position = 0
+        self.decoded: Message | None = None
         self.client_id: str | None = None
         self.error_response: Callable[[int, str], bytes] | None = None
         self._flexible = api_version >= route.flexible_response_from
@@ -232,7 +235,8 @@ class Request:
 
     def later(self, work: Callable[[], None]) -> None:
         """Call `work`, a further part of this request, when its connection is the next. `work` must not raise."""
-        self.connection.turns.wait(self.connection, partial(self._part, work))
+        share = self.connection.administrative if self.route.administrative else self.connection.steady
+        share.turns.wait(share, partial(self._part, work))
 
     def _part(self, work: Callable[[], None]) -> None:
         start_ns = self.route.now_ns()

@@ -1,41 +1,43 @@
-"""Shares the event loop fairly among client connections.
+"""Shares the event loop fairly among client connections. Runs on the loop thread.
 
 In each turn of the event loop, requests may take TURN_NS together; a longer request ends the turn. Connections with further requests wait in a queue.
 The one that has used the least time is the next, so a client with cheap requests does not wait for many expensive ones.
 
-Administrative requests may use about a quarter of the loop's time, after a burst: then the loop rests between their turns. A flood of them would
-otherwise take the CPU from the other threads and nodes of the machine, which write and replicate records.
-
 This is how operating systems share a CPU. Only differences between connections that compete count: `_level_ns` is the time that the last one in the
-queue had used. A connection that used less in the meantime, or did nothing, continues CREDIT_NS below that level. Runs on the loop thread.
+queue had used. A connection that used less in the meantime, or did nothing, continues CREDIT_NS below that level.
+
+Steady and administrative requests (`broker.network.request.STEADY_KEYS`) have a queue each. That of administrative ones rests between its turns: a
+record needs a dozen turns of the loop until it is acknowledged, and CPU time for other threads and nodes of the machine.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Any, Protocol
+from functools import partial
+from typing import Any
 
 TURN_NS = 1_000_000
 WINDOW_NS = 2 * TURN_NS
 CREDIT_NS = 10_000_000
 NEW_NS = 10_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
-BURST_NS = 50_000_000
-"""Work of administrative requests after which the loop begins to rest."""
-ADMINISTRATIVE_SHARE = 4
-"""They may use one part in so many of the time."""
-REST_MS_MAX = 5
+REST_MS_MAX = 50
 
 
-class Client(Protocol):
-    """A connection. `spent_ns`: time that it has used, comparable with that of others; 0 = new."""
+class Share:
+    """A connection in one queue. `spent_ns`: time that it has used, comparable with that of others; 0 = new."""
 
-    spent_ns: int
+    __slots__ = ("spent_ns", "turns")
+
+    def __init__(self, turns: Turns) -> None:
+        self.turns = turns
+        self.spent_ns = 0
 
 
 class Turns:
-    """One per listener. `full`: requests have used up this turn of the loop. `last_ns`: end of the last request.
+    """One queue. `full`: its requests have used up this turn of the loop. `rest_factor`: after a full turn it rests for this multiple of their time,
+    and three times as long if `give_way()` says that more urgent work is in progress.
 
     Invariant: `_begin` is scheduled while `full` is True, or while something waits.
 
@@ -44,81 +46,91 @@ class Turns:
     __slots__ = (
         "_call_later",
         "_call_soon",
-        "_debt_ns",
-        "_debt_since_ns",
         "_level_ns",
         "_number",
         "_queue",
         "_scheduled",
         "_since_ns",
+        "_unrested_ns",
         "_used_ns",
         "full",
-        "last_ns",
+        "give_way",
+        "rest_factor",
     )
 
-    def __init__(self, call_soon: Callable[[Callable[[], None]], Any], call_later: Callable[[int, Callable[[], None]], Any]) -> None:
+    def __init__(
+        self, call_soon: Callable[[Callable[[], None]], Any], call_later: Callable[[int, Callable[[], None]], Any], rest_factor: int
+    ) -> None:
         """`call_later(milliseconds, callback)`."""
         self._call_soon = call_soon
         self._call_later = call_later
-        self._debt_ns = 0  # work of administrative requests, less their share of the time since then
-        self._debt_since_ns = 0
-        self.last_ns = 0
+        self.rest_factor = rest_factor
         self._level_ns = 0
         self._queue: list[tuple[int, int, Callable[[], None]]] = []
         self._number = 0
         self._scheduled = False
         self._since_ns = 0
+        self._unrested_ns = 0  # work since the last rest, or since the queue was last idle
         self._used_ns = 0
         self.full = False
+        self.give_way: Callable[[], bool] = bool
 
-    def charge(self, client: Client, elapsed_ns: int, now_ns: int, administrative: bool) -> None:
-        """A request of `client` has held the event loop for `elapsed_ns`, until `now_ns`."""
-        if administrative:
-            self._debt_ns = max(self._debt_ns - (now_ns - self._debt_since_ns) // ADMINISTRATIVE_SHARE, 0) + elapsed_ns
-            self._debt_since_ns = now_ns
-        start_ns = client.spent_ns
+    def charge(self, share: Share, elapsed_ns: int, now_ns: int) -> None:
+        """A request has held the event loop for `elapsed_ns`, until `now_ns`."""
+        start_ns = share.spent_ns
         if start_ns < self._level_ns - CREDIT_NS or not start_ns:
-            start_ns = self.start_of(client)
-        client.spent_ns = start_ns + elapsed_ns
+            start_ns = self.start_of(share)
+        share.spent_ns = start_ns + elapsed_ns
         if not self._queue and start_ns > self._level_ns:
             self._level_ns = start_ns
-        self.last_ns = now_ns
         if now_ns - self._since_ns > WINDOW_NS:
             self._since_ns = now_ns - elapsed_ns
             self._used_ns = 0
+            if not self._scheduled:
+                self._unrested_ns = 0
         self._used_ns += elapsed_ns
+        self._unrested_ns += elapsed_ns
         if self._used_ns > TURN_NS and not self.full:
             self.full = True
             self._schedule()
 
-    def wait(self, client: Client, work: Callable[[], None]) -> None:
-        """Call `work` in a later turn of the event loop, when `client` is the next."""
-        client.spent_ns = self.start_of(client)
+    def wait(self, share: Share, work: Callable[[], None]) -> None:
+        """Call `work` in a later turn of the event loop, when `share` is the next."""
+        share.spent_ns = self.start_of(share)
         self._number += 1
-        heapq.heappush(self._queue, (client.spent_ns, self._number, work))
+        heapq.heappush(self._queue, (share.spent_ns, self._number, work))
         self._schedule()
 
-    def start_of(self, client: Client) -> int:
-        """`spent_ns` with which `client` would compete now. The lowest is the next."""
-        return max(client.spent_ns, self._level_ns - CREDIT_NS) if client.spent_ns else self._level_ns + NEW_NS
+    def start_of(self, share: Share) -> int:
+        """`spent_ns` with which `share` would compete now. The lowest is the next."""
+        return max(share.spent_ns, self._level_ns - CREDIT_NS) if share.spent_ns else self._level_ns + NEW_NS
 
     def end(self) -> None:
         """Begin nothing more in this turn of the event loop."""
         self.full = True
 
     def _schedule(self) -> None:
-        if self._scheduled:
-            return
-        self._scheduled = True
-        debt_ns = self._debt_ns - (self.last_ns - self._debt_since_ns) // ADMINISTRATIVE_SHARE
-        rest_ms = min((debt_ns - BURST_NS) * ADMINISTRATIVE_SHARE // 1_000_000, REST_MS_MAX)
-        if self.full and rest_ms > 0:
-            self._call_later(rest_ms, self._begin)
-        else:
+        if not self._scheduled:
+            self._scheduled = True
             self._call_soon(self._begin)
 
     def _begin(self) -> None:
         """A new turn of the event loop."""
+        rest_ms = min(self._unrested_ns * self.rest_factor // 1_000_000, REST_MS_MAX)
+        if rest_ms and self._unrested_ns > TURN_NS:
+            self._unrested_ns = 0
+            self.full = True
+            self._call_later(rest_ms, partial(self._rested, rest_ms))
+        else:
+            self._serve()
+
+    def _rested(self, rest_ms: int) -> None:
+        if self.give_way():
+            self._call_later(2 * rest_ms, self._serve)
+        else:
+            self._serve()
+
+    def _serve(self) -> None:
         self._since_ns = self._used_ns = 0  # the next request begins a new window
         self.full = False
         queue = self._queue

@@ -92,6 +92,7 @@ class ClientSide:
         self.listener = KafkaListener(self.dispatcher.dispatch, base.clock, base.stats, base.pressure, limits, connections, base.memory)
         if config.kafka_tls is not None:
             self.listener.encrypt(config.kafka_tls)
+        self.listener.administrative_turns.give_way = member.driver.is_writing
         self.dispatcher.warn = self.listener.warn
         self._authorizer.warn = self.listener.warn
         self._authorizer.update(base.image())

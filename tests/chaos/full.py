@@ -30,6 +30,7 @@ DISK_MIB = 768
 RESERVE_MIB = 96
 LEFT_MIB = 1
 """What the node may still write before its disk is full."""
+ONE_DISK_SECONDS_MAX = 60
 PROBE = "probe"
 
 
@@ -152,7 +153,9 @@ def run(directory: Path, seconds: float, real: bool) -> int:
         load = Load(cluster.bootstrap)
         load.start()
         nodes = list(cluster.nodes.values())
-        found = one_outage(cluster, load, ballast, nodes[:1], seconds) or one_outage(cluster, load, ballast, nodes, seconds)
+        found = one_outage(cluster, load, ballast, nodes[:1], min(seconds, ONE_DISK_SECONDS_MAX)) or one_outage(
+            cluster, load, ballast, nodes, seconds
+        )
         load.end()
         found += [text for text in load.check() if text not in found] + cluster.surprises()
         tidy: Callable[[], bool] = lambda: not any(map(left_over, nodes))  # noqa: E731
@@ -168,7 +171,7 @@ def run(directory: Path, seconds: float, real: bool) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=60, help="how long the disks stay full")
+    parser.add_argument("--seconds", type=float, default=60, help="how long all disks stay full")
     parser.add_argument("--dir", type=Path, help="parent of the temporary directory with the disks: 2.5 GB")
     options = parser.parse_args()
     if reason := why_unusable():

@@ -34,9 +34,8 @@ OWN_BYTES = 100 * MIB
 """Memory that a node may use beyond its start size and its budget."""
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
-QUIET_SECONDS = 10.0
+QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
-LOWEST_PRIORITY = 19
 ENVIRONMENT = {
     "CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES": str(BUDGET_BYTES),
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3",
@@ -112,6 +111,11 @@ def cpu_seconds(node: NodeProcess) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+def handled(node: NodeProcess) -> int:
+    """Requests that have reached a handler. Those of a connection that is closed before its turn do not."""
+    return sum(int(float(count)) for count in re.findall(r"^chronik_requests_total\S+ (\S+)$", node.get("/metrics")[1], re.MULTILINE))
+
+
 def slowest_requests(node: NodeProcess, count: int = 6) -> str:
     """The APIs whose requests have held the event loop longest at a time, with the total."""
     text = node.get("/metrics")[1]
@@ -119,6 +123,11 @@ def slowest_requests(node: NodeProcess, count: int = 6) -> str:
     longest = re.findall(r'^chronik_request_loop_seconds_max\{api="(\w+)"\} (\S+)$', text, re.MULTILINE)
     longest.sort(key=lambda found: -float(found[1]))
     return ", ".join(f"{api} {1000 * float(most):.0f} ms ({float(total[api]):.1f} s)" for api, most in longest[:count])
+
+
+def _use_idle_time() -> None:
+    """Attackers have machines of their own. This one must not hurt the nodes by taking their cores."""
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
 
 def _run(attack: Attack, requests: int, connections: int, crowded: int, seconds: float) -> Attack:
@@ -142,13 +151,14 @@ def hostile(
     honest = Honest(cluster.bootstrap)
     honest.start()
     wait_until("the group of the well-behaved client", lambda: honest.consumed)
+    time.sleep(quiet_seconds / 3)  # slow requests right after a start would make the comparison easy
     quiet = time.monotonic()
     time.sleep(quiet_seconds)
     watch = Watch(cluster)
     nodes = list(cluster.nodes.values())
     used = [cpu_seconds(node) for node in nodes]
     start = time.monotonic()
-    with ProcessPoolExecutor(1, get_context("spawn"), os.setpriority, (os.PRIO_PROCESS, 0, LOWEST_PRIORITY)) as process:
+    with ProcessPoolExecutor(1, get_context("spawn"), _use_idle_time) as process:
         attack = process.submit(_run, attack, requests, connections, crowded, seconds).result()
     end = time.monotonic()
     shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
@@ -157,8 +167,8 @@ def hostile(
     print(f"  CPU of the nodes: {', '.join(f'{share:.0f} %' for share in shares)}; of the attack: {100 * attack.cpu_seconds / (end - start):.0f} %")
     for node in nodes:
         if node.running:
-            print(f"  node {node.node}: longest time of a request on the event loop (total): {slowest_requests(node)}")
-    print(f"  honest p99: {1000 * honest.p99(quiet, start):.0f} ms before, {1000 * honest.p99(start, end):.0f} ms meanwhile")
+            print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
+    print(f"  honest p99: {1000 * honest.p99(quiet, start):.1f} ms before, {1000 * honest.p99(start, end):.1f} ms meanwhile")
     return [*watch.findings(attack), *honest.findings()]
 
 

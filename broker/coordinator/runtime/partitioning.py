@@ -2,23 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-from operator import mul
-
-_UTF16 = "utf-16-le" if sys.byteorder == "little" else "utf-16-be"
-_BLOCK = 256
-_POWERS = [pow(31, exponent, 1 << 32) for exponent in range(_BLOCK - 1, -1, -1)]
-
 
 def java_hash(text: str) -> int:
-    """Java's `String.hashCode`: a polynomial in 31 over the UTF-16 units, as a signed 32-bit number. Computed in blocks, without a Python step per
-    unit."""
-    units = memoryview(text.encode(_UTF16, "surrogatepass")).cast("H")
-    head = len(units) % _BLOCK
-    value: int = sum(map(mul, units[:head], _POWERS[_BLOCK - head :]))
-    for start in range(head, len(units), _BLOCK):
-        value = (31 * _POWERS[0] * value + sum(map(mul, units[start : start + _BLOCK], _POWERS))) & 0xFFFFFFFF
-    value &= 0xFFFFFFFF
+    """Java's `String.hashCode`: a polynomial in 31 over the UTF-16 units, as a signed 32-bit number."""
+    data = text.encode("utf-16-be", "surrogatepass")
+    value = 0
+    for position in range(0, len(data), 2):
+        value = ((value << 5) - value + (data[position] << 8) + data[position + 1]) & 0xFFFFFFFF
     return value - (1 << 32) if value & 0x80000000 else value
 
 

@@ -535,6 +535,7 @@ class World:
         self.dispatcher = Dispatcher(self.stats, itertools.count(step=1000).__next__)
         self.services = register_all(self.broker, self.dispatcher, _session_ids())
         self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, limits, max_connections)
+        self.listener.administrative_turns.rest_factor = 0  # the clock stands still
         self.services.authentication.attach(self.listener)
 
     def client(self, user: str = "") -> Client:

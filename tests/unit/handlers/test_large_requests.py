@@ -110,13 +110,6 @@ async def answers(client: Client, count: int) -> list[bytes]:
     return found
 
 
-@pytest.fixture
-def without_rests(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A slow thread decodes a large request while a test sends thousands of small ones. The event loop would rest after so many."""
-    monkeypatch.setattr("broker.network.turns.BURST_NS", 1 << 60)
-
-
-@pytest.mark.usefixtures("without_rests")
 async def test_other_requests_are_handled_while_a_large_one_is_in_progress() -> None:
     world = World()
     world.broker.add_topic("t0", 10)
@@ -176,7 +169,6 @@ def test_every_request_is_limited_or_split() -> None:
     assert [key for key, route in routes.items() if route.request_type is None and key not in SHAPES] == [0, 1]
 
 
-@pytest.mark.usefixtures("without_rests")
 async def test_an_administrative_request_is_split() -> None:
     world = World()
     world.broker.add_topic("t0", 10)

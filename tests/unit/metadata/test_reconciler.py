@@ -9,6 +9,7 @@ from broker.metadata.reconciler import (
     REBALANCE_AFTER_MS,
     REBALANCE_PAUSE_MS,
     TRANSFERS_PER_PLAN_MAX,
+    TRANSFERS_PER_PLAN_MIN,
     ChangeMembers,
     GroupView,
     Reconciler,
@@ -246,10 +247,17 @@ def test_transfers_are_limited_per_plan() -> None:
     asked: set[GroupId] = set()
     for now_ms in (0, REBALANCE_AFTER_MS, REBALANCE_AFTER_MS + 1, REBALANCE_AFTER_MS + 2):
         steps = reconciler.plan_leaders(now_ms, image, state, ALL)
-        assert len(steps) <= TRANSFERS_PER_PLAN_MAX
+        assert len(steps) <= TRANSFERS_PER_PLAN_MIN
         assert not asked & {step.group for step in steps}
         asked |= {step.group for step in steps}
     assert len(asked) == 10
+
+
+def test_a_large_cluster_gets_more_transfers_per_plan() -> None:
+    """A node got its third of 10,000 leaderships back in 40 minutes."""
+    for partitions, transfers in ((2_000, 50), (11_000, TRANSFERS_PER_PLAN_MAX)):
+        reconciler, image, state = Reconciler(), spread(partitions), leads(partitions, 1, (1, 2, 3))
+        assert [len(reconciler.plan_leaders(now_ms, image, state, ALL)) for now_ms in (0, REBALANCE_AFTER_MS)] == [0, transfers]
 
 
 def test_partitions_in_reassignment_keep_their_leader() -> None:

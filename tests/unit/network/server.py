@@ -35,6 +35,7 @@ class Server:
             ]
         )
         self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, limits, max_connections)
+        self.listener.administrative_turns.rest_factor = 0  # the clock stands still
 
     def take(self, request: Request) -> None:
         self.requests.append(request)

@@ -28,6 +28,7 @@ class Bounded(Server):
         super().__init__()
         self.budget = MemoryBudget(limit_bytes)
         self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, ConnectionLimits(), 1000, self.budget)
+        self.listener.administrative_turns.rest_factor = 0  # the clock stands still
 
 
 def unread_response(server: Bounded, client: Client, size: int) -> None:

@@ -7,8 +7,9 @@ import heapq
 import pytest
 
 from broker.network.connection import AROUND_NS, Connection
+from broker.network.listener import REST_FACTOR
 from broker.network.request import Request
-from broker.network.turns import ADMINISTRATIVE_SHARE, BURST_NS, REST_MS_MAX, TURN_NS, WINDOW_NS, Turns
+from broker.network.turns import TURN_NS, WINDOW_NS, Turns
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import FETCH, METADATA, PRODUCE, Server
 from wal.entry import Buffer
@@ -24,6 +25,7 @@ class Busy(Server):
         self.now_ns = MS
         self.around_ns = 0  # that a request takes besides its handler
         self.listener.dispatch = self.dispatch
+        self.listener.administrative_turns.rest_factor = REST_FACTOR
         self.dispatcher._now_ns = lambda: self.now_ns
         for route in self.dispatcher.routes.values():
             route.now_ns = self.dispatcher._now_ns
@@ -80,7 +82,7 @@ def test_a_cheap_request_waits_for_few_expensive_ones(server: Busy) -> None:
     for client in hostile:
         ask(client, 10, 20)
     for _ in range(20):
-        assert server.work_before_answer(honest) <= 10 + REST_MS_MAX
+        assert server.work_before_answer(honest) <= 10 * (1 + REST_FACTOR)
         server.one_turn()
     server.clock.advance(60_000)
     assert all(len(client.answers()) == 20 for client in hostile)
@@ -92,14 +94,14 @@ def test_new_connections_come_after_those_with_cheap_requests(server: Busy) -> N
     ask(server.client(), 10)  # uses up this turn
     for _ in range(50):
         ask(server.client(), 10)
-    assert server.work_before_answer(honest) <= 10
+    assert server.work_before_answer(honest) <= 10 * (1 + REST_FACTOR)
 
 
 def test_a_turn_of_the_event_loop_ends_after_its_share(server: Busy) -> None:
     clients = [server.client() for _ in range(50)]
     for client in clients:
         ask(client, 1, 4)
-    for _ in range(1_000):
+    for _ in range(3_000):
         before_ns = server.now_ns
         server.one_turn()
         assert server.now_ns - before_ns <= TURN_NS + MS
@@ -107,15 +109,19 @@ def test_a_turn_of_the_event_loop_ends_after_its_share(server: Busy) -> None:
 
 
 @pytest.mark.parametrize(("work_ms", "around_ns", "each"), [(1, 0, 50), (0, AROUND_NS, 50 * MS // AROUND_NS)])
-def test_a_flood_of_administrative_requests_uses_a_part_of_the_time(server: Busy, work_ms: int, around_ns: int, each: int) -> None:
+@pytest.mark.parametrize(("writing", "seconds"), [(False, 4), (True, 10)])
+def test_a_flood_of_administrative_requests_uses_a_part_of_the_time(
+    server: Busy, work_ms: int, around_ns: int, each: int, writing: bool, seconds: int
+) -> None:
     """The rest is left to the threads and nodes that write and replicate records."""
     server.around_ns = around_ns
+    server.listener.administrative_turns.give_way = lambda: writing
     clients, start_ns = [server.client() for _ in range(20)], server.now_ns
     for client in clients:
         ask(client, work_ms, each)
     while server.stats.api(METADATA, "").requests < 20 * each:
         server.one_turn()
-    assert 2 * 1_000 * MS < server.now_ns - start_ns < ADMINISTRATIVE_SHARE * 1_000 * MS
+    assert server.now_ns - start_ns == pytest.approx(seconds * 1_000 * MS, rel=0.1)
 
 
 @pytest.mark.parametrize(("connections", "each", "key"), [(1_000, 1, METADATA), (50, 200, METADATA), (1_000, 1, FETCH)])
@@ -133,13 +139,36 @@ def test_cheap_requests_end_a_turn(server: Busy, connections: int, each: int, ke
         assert server.now_ns - before_ns <= WINDOW_NS + AROUND_NS
 
 
-@pytest.mark.parametrize(("key", "work_ms"), [(METADATA, BURST_NS // MS), (FETCH, 1_000)])
-def test_the_loop_does_not_rest(server: Busy, key: int, work_ms: int) -> None:
-    """Neither in a short burst nor for Fetch."""
-    for _ in range(work_ms // 10):
-        ask(server.client(), 10, 1, key)
+def test_the_loop_does_not_rest_for_steady_requests(server: Busy) -> None:
+    for _ in range(100):
+        ask(server.client(), 10, 1, FETCH)
     server.clock.turn()
-    assert server.stats.api(key, "").requests == work_ms // 10 and not server.clock.pending_timers
+    assert server.stats.api(FETCH, "").requests == 100 and not server.clock.pending_timers
+
+
+@pytest.mark.parametrize("key", [PRODUCE, FETCH])
+def test_steady_requests_do_not_wait_for_administrative_ones(server: Busy, key: int) -> None:
+    """A producer waited for a second, because the system had interrupted one of its requests."""
+    for _ in range(50):
+        ask(server.client(), 1, 20)
+    honest = server.client()
+    for count in range(1, 4):
+        ask(honest, 30, 1, key)
+        server.one_turn()
+        assert len(server.requests) == count
+        server.requests[-1].reply(b"")
+        server.one_turn()
+
+
+def test_a_busy_consumer_is_not_last_with_an_administrative_request(server: Busy) -> None:
+    honest = server.client()
+    ask(honest, 0)
+    for _ in range(50):
+        ask(server.client(), 1, 20)
+    ask(honest, 500, 1, FETCH)
+    server.requests[0].reply(b"")
+    server.one_turn()
+    assert server.work_before_answer(honest) <= 2 * (1 + REST_FACTOR)
 
 
 def test_no_connection_waits_for_ever(server: Busy) -> None:
@@ -152,7 +181,7 @@ def test_no_connection_waits_for_ever(server: Busy) -> None:
         for client in others:
             ask(client, 10)
         server.one_turn()
-        assert server.now_ns - start_ns < 2 * 5 * 200 * MS, "the others have used as much"
+        assert server.now_ns - start_ns < (1 + REST_FACTOR) * 6 * 200 * MS, "the others have used as much"
 
 
 def test_requests_are_not_split_before_it_is_their_turn(server: Busy) -> None:
@@ -162,16 +191,16 @@ def test_requests_are_not_split_before_it_is_their_turn(server: Busy) -> None:
     ask(client, 0, 200)
     assert len(client.connection._waiting) == 1 and not client.connection.reading
     assert client.connection._memory_bytes() == 200 * len(client.frame(METADATA, 1, b"0")) - 4
-    server.clock.turn()
+    server.clock.advance(1_000)
     assert len(client.answers()) == 200 and client.connection.reading
 
 
 def test_fast_produce_requests_are_handled_at_once(server: Busy) -> None:
     """What arrives together is replicated together."""
-    ask(server.client(), 10)
-    assert server.listener.turns.full
+    ask(server.client(), 10, 1, FETCH)
+    assert server.listener.steady_turns.full
     ask(server.client(), 0, 3, PRODUCE)
-    assert len(server.requests) == 3
+    assert len(server.requests) == 1 + 3
 
 
 def test_an_expensive_produce_request_ends_the_turn_of_its_connection(server: Busy) -> None:
@@ -187,22 +216,22 @@ def test_a_request_behind_one_without_response_keeps_its_place(server: Busy) -> 
     ask(client, 0, 1, FETCH)
     ask(server.client(), 10)
     ask(client, 0)
-    server.clock.turn()
+    server.clock.advance(1_000)
     assert len(server.requests) == 1 and client.answers() == []
     server.requests[0].reply(b"x")
     assert len(client.answers()) == 2
 
 
 def test_an_error_in_a_callback_does_not_stop_the_others(server: Busy) -> None:
-    turns: Turns = server.listener.turns
+    turns: Turns = server.listener.steady_turns
     called = []
-    connection = server.client().connection
+    share = server.client().connection.steady
 
     def fail() -> None:
         raise RuntimeError
 
-    turns.wait(connection, fail)
-    turns.wait(connection, lambda: called.append(1))
+    turns.wait(share, fail)
+    turns.wait(share, lambda: called.append(1))
     with pytest.raises(RuntimeError):
         server.one_turn()
     server.one_turn()

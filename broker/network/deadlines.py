@@ -1,0 +1,38 @@
+"""Time limits of one client connection. They are checked every few seconds, so that a request costs no timer and no look at the clock."""
+
+from __future__ import annotations
+
+from broker.network.limits import ConnectionLimits
+
+CLOSE_CHECKS = 2
+"""A closing connection whose client does not read its last responses is aborted after so many checks."""
+
+
+class Deadlines:
+    """Set by the connection: `active` when it receives something, `closing`, and `partial_since_ms` = -1 when a request begins or ends."""
+
+    __slots__ = ("_close_checks", "active", "closing", "last_active_ms", "partial_since_ms")
+
+    def __init__(self) -> None:
+        self._close_checks = 0
+        self.active = True
+        self.closing = False
+        self.last_active_ms = 0
+        self.partial_since_ms = -1  # when a check first saw the present incomplete request
+
+    def closes_too_slowly(self) -> bool:
+        self._close_checks += 1
+        return self._close_checks > CLOSE_CHECKS
+
+    def sends_too_slowly(self, now_ms: int, arrived_bytes: int, limits: ConnectionLimits) -> bool:
+        """`arrived_bytes`: of an incomplete request that is being read, else 0."""
+        if not arrived_bytes or self.partial_since_ms < 0:
+            self.partial_since_ms = now_ms if arrived_bytes else -1
+            return False
+        return now_ms - self.partial_since_ms >= limits.slow_frame_ms + arrived_bytes // limits.slow_frame_bytes_per_ms
+
+    def idle_ms(self, now_ms: int, has_requests: bool) -> int:
+        if self.active or has_requests:
+            self.active = False
+            self.last_active_ms = now_ms
+        return now_ms - self.last_active_ms
