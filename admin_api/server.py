@@ -37,16 +37,19 @@ TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r
 class Handle:
     """A running admin server. `stop` may be called more than once."""
 
-    def __init__(self, server: uvicorn.Server, task: asyncio.Task[None], listeners: list[socket.socket], live: LiveFeed | None) -> None:
+    def __init__(
+        self, server: uvicorn.Server, task: asyncio.Task[None], stopping: asyncio.Event, listeners: list[socket.socket], live: LiveFeed | None
+    ) -> None:
         self.port: int = listeners[0].getsockname()[1]
         self._server = server
         self._task = task
+        self._stopping = stopping
         self._listeners = listeners
         self._live = live
 
     async def stop(self) -> None:
         """Finish running requests for at most STOP_SECONDS, then close the port."""
-        self._server.should_exit = True
+        self._stopping.set()
         done, _ = await asyncio.wait([self._task], timeout=STOP_SECONDS)
         if not done:
             self._server.force_exit = True
@@ -125,7 +128,9 @@ def _connection_type(live: LiveFeed | None) -> type[asyncio.Protocol]:
     return Connection
 
 
-def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: asyncio.Event) -> tuple[uvicorn.Server, LiveFeed | None]:
+def _build(
+    create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: asyncio.Event, stopping: asyncio.Event
+) -> tuple[uvicorn.Server, LiveFeed | None]:
     """Import uvicorn and create the server. Runs on a thread; `started` is set later, on the loop."""
     import uvicorn
 
@@ -133,6 +138,9 @@ def _build(create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: async
         async def startup(self, sockets: list[socket.socket] | None = None) -> None:
             await super().startup(sockets)
             started.set()
+
+        async def main_loop(self) -> None:
+            await stopping.wait()  # uvicorn would wake an idle node ten times a second, to look at a flag and to update the Date header
 
         @contextmanager
         def capture_signals(self) -> Iterator[None]:
@@ -185,8 +193,8 @@ async def serve_app(
             from admin_api.local import listen
 
             listeners.append(listen(local))
-        started = asyncio.Event()
-        server, live = await asyncio.to_thread(_build, create, started)
+        started, stopping = asyncio.Event(), asyncio.Event()
+        server, live = await asyncio.to_thread(_build, create, started, stopping)
         task = asyncio.create_task(server.serve(sockets=listeners), name="admin")
         waiting = asyncio.ensure_future(started.wait())
         await asyncio.wait([task, waiting], return_when=asyncio.FIRST_COMPLETED)
@@ -198,4 +206,4 @@ async def serve_app(
         for listener in listeners:
             listener.close()
         raise
-    return Handle(server, task, listeners, live)
+    return Handle(server, task, stopping, listeners, live)

@@ -277,7 +277,8 @@ class Driver:
                 self.elections.after_pause(now)
             self._last_tick_ms = now
             if now >= self._next_beat_ms:
-                self._next_beat_ms = max(self._next_beat_ms + timing.beat_interval, now + timing.beat_interval // 2)
+                due_ms = now if self._sleeping else self._next_beat_ms
+                self._next_beat_ms = max(due_ms + timing.beat_interval, now + timing.beat_interval // 2)
                 self._on_beat(now)
             self.elections.expire(now)
             self.flushing.maybe_seal(now)
@@ -293,10 +294,15 @@ class Driver:
         return self.flushing.at_rest and not self.context.touched and not self.elections.has_timers
 
     def _set_timer(self, now: int) -> None:
-        """Replace the timer of the next tick. An idle driver sleeps until its next heartbeat, or until a turn has work."""
+        """Replace the timer of the next tick. An idle driver sleeps until a turn has work, or for one and a half heartbeat intervals."""
+        timing, woken = self._timing, self._sleeping
         self._timer += 1
         self._sleeping = self._is_idle()
-        delay_ms = max(self._next_beat_ms - now, 1) if self._sleeping else self._timing.tick_interval
+        delay_ms = timing.tick_interval
+        if self._sleeping:
+            delay_ms = self._next_beat_ms + timing.beat_interval // 2 - now
+        elif woken:  # followers wake up together when their leader dies; if they ticked together, they would often split the votes
+            delay_ms -= (now - self._last_tick_ms) % timing.tick_interval
         self.clock.call_later(delay_ms, partial(self._tick, self._timer))
 
     def _on_beat(self, now: int) -> None:
@@ -330,6 +336,7 @@ class Driver:
     def on_session_lost(self, peer: int, lane: Lane, outgoing: bool, refused: bool) -> None:
         if not self.context.stopped:
             self._sessions.lost(peer, lane, outgoing, refused)
+            self.context.schedule_turn()  # wakes an idle driver
 
     def on_ready(self) -> None:
         self.context.schedule_turn()

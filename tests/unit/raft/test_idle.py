@@ -1,0 +1,47 @@
+"""An idle driver sleeps between its heartbeats."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft.api import Lane
+from raft.core.message import Message, MessageType
+from raft.peer import Timing
+from tests.unit.raft.stage import Stage
+
+TIMING = Timing()
+
+
+def follow(stage: Stage, milliseconds: int) -> None:
+    stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+    for elapsed_ms in range(milliseconds):
+        if elapsed_ms % TIMING.beat_interval == 0:
+            stage.respond(3, beat=stage.driver.peers[3].beat)
+            stage.beat(2, 2 + elapsed_ms)
+        stage.advance(1)
+
+
+def test_it_wakes_up_only_to_send_heartbeats(stage: Stage) -> None:
+    follow(stage, 1_000)
+    timers, beats = stage.clock.timers_set, stage.driver.peers[2].beat
+    follow(stage, 15 * TIMING.beat_interval)
+    assert stage.clock.timers_set - timers == stage.driver.peers[2].beat - beats == 10
+
+
+@pytest.mark.parametrize("idle_ms", range(1_000, 1_120, 17))
+def test_an_election_does_not_wait_for_the_end_of_the_sleep(stage: Stage, idle_ms: int) -> None:
+    start_ms = stage.clock.now
+    follow(stage, idle_ms)
+    stage.network.sent.clear()
+    lost_ms = stage.clock.now
+    for outgoing in (False, True):
+        stage.driver.on_session_lost(2, Lane.CONTROL, outgoing, outgoing)
+    timers = stage.clock.timers_set
+    stage.turn()
+    assert stage.clock.timers_set == timers + 1
+    while not any(message.type == MessageType.PRE_VOTE for batch in stage.batches(3) for _, message in batch.messages):
+        stage.advance(1)
+        assert stage.clock.now - lost_ms <= TIMING.refused_timeout_max + TIMING.tick_interval
+    assert (stage.clock.now - start_ms) % TIMING.tick_interval == 0, "the ticks must not begin with an event that all followers see"
+    stage.advance(200)
+    assert stage.clock.pending_timers == 1
