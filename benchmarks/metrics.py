@@ -33,6 +33,8 @@ METRICS = {
     "extra_mb": Metric("additional memory, MB", "MB", 0),
     "records_per_s_ordinary": Metric("records/s of an ordinary topic", "records/s", 0, "more"),
     "mb_per_s_empty": Metric("MB/s with an empty log", "MB/s", 1, "more"),
+    "read_mb_per_s": Metric("MB/s of the consumer", "MB/s", 1, "more"),
+    "read_mb_per_s_empty": Metric("MB/s of the consumer with an empty log", "MB/s", 1, "more"),
     "cpu_s_per_gb_empty": Metric("CPU s/GB with an empty log", "s/GB", 2),
     "start_after_stop_s": Metric("all written after a shutdown s", "s", 1),
     "start_after_kill_s": Metric("all written after kill -9 s", "s", 1),

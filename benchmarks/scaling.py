@@ -186,7 +186,8 @@ def main(arguments: Sequence[str]) -> int:
         found = {name: measure(name, children, options) for name in options.systems.split(",")}
     finally:
         children.stop_all()
-    options.output.write_text(json.dumps({"percent_of_a_core": options.percent, "rounds": found}, indent=1) + "\n")
+    about = {"percent_of_a_core": options.percent, "seconds": options.seconds, "usual_heartbeats": options.usual_heartbeats}
+    options.output.write_text(json.dumps({**about, "rounds": found}, indent=1) + "\n")
     draw(found, options.output.with_suffix(".png"))
     return 0
 

@@ -11,7 +11,9 @@ import gc
 from collections.abc import Callable
 
 YOUNG_OBJECTS = 2_000
-"""New objects before a young collection: at most some MiB of garbage. Python's default is 700."""
+"""New objects before a young collection: it takes about a millisecond. Python's default is 700."""
+MIDDLE_AFTER, FULL_AFTER = 3, 500
+"""Collections of the next younger generation before one of these. The middle one must stay short, too; a full one is rare."""
 START_LIMIT_S = 15.0
 """The collector is switched on after this time, even if the node is not ready."""
 SETTLED_S = 10.0
@@ -21,7 +23,7 @@ SETTLED_S = 10.0
 def pause() -> None:
     """Switch the collector off while a node starts: it would find almost no garbage."""
     gc.disable()
-    gc.set_threshold(YOUNG_OBJECTS, 3, 500)
+    gc.set_threshold(YOUNG_OBJECTS, MIDDLE_AFTER, FULL_AFTER)
 
 
 def resume() -> None:

@@ -33,6 +33,6 @@ def run(node: int, version: str) -> int:
         Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
     collector.resume()
     # With PYTHONUNBUFFERED, `sys.stdout` would drop the rest of a write that a signal interrupts.
-    with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced():
-        serve(sys.stdin.buffer, sink)
+    with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced() as pace:
+        serve(sys.stdin.buffer, sink, pace.allow)
     return Exit.OK

@@ -18,8 +18,6 @@ CHECK_INTERVAL_S = 0.5
 BUSY_CORES_MIN = 0.35
 SPARE_CORES = 2
 """One for the work, and one for threads that wake up."""
-PATIENCE_S = 30.0
-"""Work that takes longer continues at full speed. Otherwise it could fall behind for ever."""
 
 
 def foreground_seconds() -> float:
@@ -29,14 +27,18 @@ def foreground_seconds() -> float:
 
 
 class Pace:
-    """Decides when to rest. Until its first check, the machine counts as busy."""
+    """Decides when to rest. Never before `allow` is called."""
 
     def __init__(self, cores: int, foreground: Callable[[], float], now_s: float) -> None:
         self._busy_cores = max(cores - SPARE_CORES, BUSY_CORES_MIN)
         self._foreground = foreground
         self._used_s = foreground()
-        self._began_s = self._checked_s = now_s
-        self._busy = True
+        self._began_s = self._until_s = self._checked_s = now_s
+        self._busy = False
+
+    def allow(self, seconds: float) -> None:
+        """Allow rests in the first `seconds` of the work."""
+        self._until_s = self._began_s + seconds
 
     def next(self, now_s: float) -> tuple[float, float]:
         """Return the seconds to rest now, and to work after that."""
@@ -44,11 +46,11 @@ class Pace:
             used_s = self._foreground()
             self._busy = used_s - self._used_s > self._busy_cores * (now_s - self._checked_s)
             self._used_s, self._checked_s = used_s, now_s
-        return (REST_S, WORK_S) if self._busy and now_s - self._began_s < PATIENCE_S else (0.0, CHECK_INTERVAL_S)
+        return (REST_S, WORK_S) if self._busy and now_s < self._until_s else (0.0, CHECK_INTERVAL_S)
 
 
 @contextmanager
-def paced() -> Iterator[None]:
+def paced() -> Iterator[Pace]:
     """Interrupt the main thread of a process with a low priority for rests. A timer does this, because steps of work can have any length."""
     pace = Pace(os.cpu_count() or 1, foreground_seconds, time.monotonic())
 
@@ -60,6 +62,6 @@ def paced() -> Iterator[None]:
     signal.signal(signal.SIGALRM, rest)
     signal.setitimer(signal.ITIMER_REAL, WORK_S)
     try:
-        yield
+        yield pace
     finally:
         signal.signal(signal.SIGALRM, signal.SIG_IGN)

@@ -17,11 +17,11 @@ SEGMENTS = 20
 """Of each log. The last one is not compacted."""
 ROUNDS = 3
 STATE_KEYS = 5_000_000
-PRODUCER_ROUNDS = 5
+PRODUCER_ROUNDS, QUIET_PERIODS, PERIODS_MAX = 2, 4, 100
 PRODUCER_RATE = 200
 """Three nodes and the client need most of a core for it."""
 PRODUCER_SECONDS = 5.0
-"""Shorter than the compaction."""
+"""Of one period; shorter than the compaction."""
 
 
 def waiting_for_compaction(records: int) -> dict[str, str]:
@@ -66,7 +66,7 @@ def speed(context: Context) -> Values:
 
 
 def producers(context: Context) -> Values:
-    """Latency of a topic with three replicas during the compaction of `speed`, and right before it. Medians of PRODUCER_ROUNDS."""
+    """Latency of a topic with three replicas before and during the compaction of `speed`, and the time that it takes then. Medians."""
     context.configure("", log_cleaner_backoff_ms="200")
     target = context.create_topic(6)
     topics = [fill(context, context.amount(RECORDS)) for _ in range(PRODUCER_ROUNDS)]
@@ -79,12 +79,15 @@ def producers(context: Context) -> Values:
     measure("")  # as warm-up
     rounds = []
     for topic in topics:
-        rounds.append(measure(""))
+        rounds += [measure("") for _ in range(QUIET_PERIODS)]
         context.configure(topic, min_cleanable_dirty_ratio="0.01")
-        rounds.append(measure("_compacting"))
-        if context.system.compactions(topic):
-            raise WorkloadError("the compaction ended before the measurement")
-        wait_until(f"the compaction of {topic}", lambda topic=topic: bool(context.system.compactions(topic)), 600)  # type: ignore[misc]
+        for _ in range(PERIODS_MAX):
+            period = measure("_compacting")
+            if context.system.compactions(topic):
+                break  # it has ended during this period, which therefore does not count
+            rounds.append(period)
+        else:
+            raise WorkloadError(f"the compaction of {topic} does not end")
         rounds.append({"seconds": context.system.compactions(topic)[0]})
     return medians(rounds)
 

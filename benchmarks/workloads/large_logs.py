@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import OffsetSpec
 
 from benchmarks.client.job import PROMPT
 from benchmarks.context import Context, WorkloadError, finish_external, kcat, start_external
@@ -52,6 +53,11 @@ def _write_to_each(context: Context, topic: str, partitions: int) -> None:
         raise WorkloadError(f"not all partitions of {topic} acknowledged a record")
 
 
+def _first_offset(context: Context, topic: str) -> int:
+    admin, partition = context.admin(), TopicPartition(topic, 0)
+    return int(admin.list_offsets({partition: OffsetSpec.earliest()})[partition].result(30).offset)
+
+
 def retention(context: Context) -> Values:
     """A producer at full speed and a consumer of its records: on a node that deletes as much as it gets, and on an empty log of another node.
 
@@ -60,16 +66,19 @@ def retention(context: Context) -> Values:
     size, records = int(50 * GB * context.scale), context.amount(600_000)
     settings = {"retention.bytes": str(size // 6), "segment.bytes": str(max(1 << 20, size // 1000)), "file.delete.delay.ms": "0"}
     large = _filled(context, 6, size, settings)
-    rounds = []
+    rounds, first_offsets = [], []
     for _ in range(RETENTION_ROUNDS):
+        first_offsets.append(_first_offset(context, large))
         for suffix, topic in (("_empty", context.create_topic(6, [EMPTY], settings)), ("", large)):
             reading = start_external(context, kcat(context.system.bootstrap, topic, "-o", "end", "-c", str(records)))
             time.sleep(1)  # it must be at the end before the first record
+            start = time.perf_counter()
             values = rates(context.job("produce", topic=topic, partitions=6, records=records, size=RECORD_BYTES))
             finish_external(context, reading, 60)
-            rounds.append({name + suffix: values[name] for name in ("mb_per_s", "cpu_s_per_gb")})
-    if context.external(kcat(context.system.bootstrap, large, "-c", "1", "-f", "%o")).outputs == ["0"]:
-        raise WorkloadError("retention has deleted nothing")
+            values["read_mb_per_s"] = records * RECORD_BYTES / 1e6 / (time.perf_counter() - start)
+            rounds.append({name + suffix: values[name] for name in ("mb_per_s", "read_mb_per_s", "cpu_s_per_gb")})
+    if len(set(first_offsets)) <= RETENTION_ROUNDS // 2:
+        raise WorkloadError(f"retention has not deleted all the time; the log began at {first_offsets}")
     return medians(rounds)
 
 

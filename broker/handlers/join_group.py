@@ -7,6 +7,7 @@ type in the response · v8 reason · v9 skip_assignment for a static leader that
 from __future__ import annotations
 
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Protocol
+from broker.errors import ErrorCode, KafkaError
 from broker.handlers.groups import client_host, coordinator
 from broker.handlers.routes import Reply, callback_route
 from broker.handlers.services import Services
@@ -15,6 +16,7 @@ from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupRes
 
 KEY = 11
 VERSIONS = (0, 9)
+PROTOCOLS_MAX = 100
 FIRST_VERSION_MEMBER_ID_REQUIRED = 4
 FIRST_VERSION_NULL_PROTOCOL = 7
 FIRST_VERSION_SKIP_ASSIGNMENT = 9
@@ -25,6 +27,8 @@ def route(services: Services) -> Route:
 
 
 def handle(services: Services, request: Request, body: JoinGroupRequest, reply: Reply) -> None:
+    if len(body.protocols) > PROTOCOLS_MAX:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"a member may offer at most {PROTOCOLS_MAX} assignment strategies")
     version = request.api_version
     join = JoinRequest(
         body.group_id,

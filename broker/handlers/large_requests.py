@@ -58,6 +58,10 @@ INLINE_BYTES = 8 * 1024
 """Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""
 WHOLE_BYTES = 64 * 1024
 """Requests that cannot be split may have any number of elements up to this size. Their handlers do less for each element."""
+URGENT_KEYS = (11, 14, 24)
+"""JoinGroup, SyncGroup and AddPartitionsToTxn do not wait for the thread up to WHOLE_BYTES: their sessions and transactions would time out."""
+LOGIN_KEYS = (17, 36)
+"""These have no lists."""
 ELEMENTS = 25
 """Usual number in a part. Records that have been fsynced wait for the part that is being processed."""
 PART_BYTES = 8 * 1024
@@ -67,7 +71,8 @@ TOGETHER_MAX = 5_000
 DECODED_FACTOR = 50
 SWITCH_SECONDS = 0.00005
 """Python's default is 5 ms. The event loop would wait for this long after each of its system calls."""
-REST_FACTOR = 9
+DECODING_NS_PER_BYTE = 200
+THREAD_REST_FACTOR = 9
 """After each computation, no further large request begins for this multiple of its time. The thread and the event loop share one interpreter."""
 REST_NS_MAX = 1_000_000_000
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
@@ -209,19 +214,19 @@ class LargeRequests:
     def wrap(self, route: Route) -> None:
         """Replace `route.handle`, unless the route decodes its requests by itself."""
         handle, shapes = route.handle, SHAPES.get(route.key, ())
-        if shapes:
-            route.request_bytes_max = REQUEST_BYTES_MAX
-        elif route.request_type is None:
+        if route.key in LOGIN_KEYS or not (shapes or route.request_type):
             return
-
-        limit_bytes = LARGE_BYTES * shapes[0][1].elements // ELEMENTS if shapes else INLINE_BYTES
+        if shapes and route.key not in URGENT_KEYS:
+            route.request_bytes_max = REQUEST_BYTES_MAX
+        whole_bytes = WHOLE_BYTES if route.key in URGENT_KEYS else INLINE_BYTES
+        limit_bytes = LARGE_BYTES * shapes[0][1].elements // ELEMENTS if shapes else whole_bytes
 
         def run(request: Request) -> Coroutine[Any, Any, None] | None:
             size = request.size - request.position
             if size <= limit_bytes:
                 return handle(request)
             shape = next((shape for first, shape in shapes if request.api_version >= first), None)
-            if shape is None and size <= INLINE_BYTES:
+            if shape is None and size <= whole_bytes:
                 return handle(request)
             request.exclusive = True
             return self._in_parts(request, shape, handle) if shape is not None else self._as_whole(request, handle)
@@ -229,19 +234,22 @@ class LargeRequests:
         route.handle = run
 
     async def _decode(self, request: Request, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Return `work(request, *arguments)`. Large requests wait for each other; that of the connection which has used the least time is first."""
+        """Return `work(request, *arguments)`. Large requests wait for each other; small ones of modest connections are first."""
         if request.size <= INLINE_BYTES:
             return work(request, *arguments)
         share = request.connection.administrative
-        async with self._beginning.hold(share.turns.start_of(share)):
+        async with self._beginning.hold(share.turns.start_of(share) + DECODING_NS_PER_BYTE * request.size):
             await asyncio.sleep(max(self._rest_until_ns - request.route.now_ns(), 0) * 1e-9)
             return await self._compute(request, request.size, work, request, *arguments)
 
     async def _as_whole(self, request: Request, handle: Handler) -> None:
         """The handler gets the request right after the thread: a decoded one takes too much memory to wait."""
-        part = _part_of(request, request.buffer[request.position :])
-        part.decoded = await self._decode(request, _decode_whole)
-        response = None if request.done else await self._handle_part(part, handle)
+        decoded = await self._decode(request, _decode_whole)
+        if request.done:
+            return  # the client has disconnected
+        part = _part_of(request, request.buffer)
+        part.position, part.decoded, decoded = request.position, decoded, None
+        response = await self._handle_part(part, handle)
         if response is None:
             request.close()
         else:
@@ -303,7 +311,7 @@ class LargeRequests:
                 end_ns = request.route.now_ns()
                 share = request.connection.administrative
                 share.turns.charge(share, end_ns - start_ns, end_ns)
-                self._rest_until_ns = end_ns + min(REST_FACTOR * (end_ns - start_ns), REST_NS_MAX)
+                self._rest_until_ns = end_ns + min(THREAD_REST_FACTOR * (end_ns - start_ns), REST_NS_MAX)
 
     async def _handle_part(self, part: Request, handle: Handler) -> bytes | None:
         """Return the body of the handler's response. None if it closes the connection."""

@@ -20,7 +20,7 @@ from typing import Any
 TURN_NS = 1_000_000
 WINDOW_NS = 2 * TURN_NS
 CREDIT_NS = 10_000_000
-NEW_NS = 10_000_000
+NEW_NS = 2_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
 REST_MS_MAX = 50
 

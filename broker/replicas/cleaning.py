@@ -28,6 +28,8 @@ RATE_MAX = 1e15
 RATE_MIN = STEP_BYTES / 60
 """A lower I/O limit is raised to one step a minute. A pass keeps the limit of its start, and the next log waits for its end."""
 RETRY_MS = 60_000
+PATIENCE_MS = 120_000
+"""When logs have needed compaction for this long without a break, it no longer slows down for clients. It could fall behind for ever."""
 PARTITIONS_PER_TURN = 500
 
 
@@ -47,6 +49,7 @@ class Cleaning:
     """One per node. `passes`: completed ones. `topics`: by name."""
 
     __slots__ = (
+        "_behind_since_ms",
         "_best",
         "_clock",
         "_ends",
@@ -84,6 +87,7 @@ class Cleaning:
         self._retry_ms: dict[GroupId, int] = {}  # logs whose last pass failed, and when to try again
         self._next_ms = 0
         self._running = False
+        self._behind_since_ms = -1
         self._waiting: list[GroupId] = []  # logs to compare before the next pass
         self._best: tuple[GroupId, float] | None = None  # the most urgent log so far, and its urgency
         self.passes = 0
@@ -110,7 +114,11 @@ class Cleaning:
             scope = self._scope(partitions.get(group_id))
             if scope is not None and (self._best is None or scope.urgency > self._best[1]):
                 self._best = group_id, scope.urgency
-        if not self._waiting and self._best is not None:
+        if self._waiting:
+            return
+        if self._best is None:
+            self._behind_since_ms = -1
+        else:
             partition = partitions.get(self._best[0])
             scope = self._scope(partition)  # again, because its segments may have changed
             if partition is not None and scope is not None:
@@ -129,7 +137,11 @@ class Cleaning:
     def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")
         bytes_per_second = max(rate, RATE_MIN) if isinstance(rate, float) and 0 < rate < RATE_MAX else 0.0
-        limits = Limits(int_setting(self._settings, "log.cleaner.dedupe.buffer.size"), bytes_per_second, self._removable.get(partition.group_id, 0))
+        if self._behind_since_ms < 0:
+            self._behind_since_ms = self._clock.now_ms()
+        patience_s = max(self._behind_since_ms + PATIENCE_MS - self._clock.now_ms(), 0) / 1000
+        table_bytes = int_setting(self._settings, "log.cleaner.dedupe.buffer.size")
+        limits = Limits(table_bytes, bytes_per_second, self._removable.get(partition.group_id, 0), patience_s)
         size_before = partition.group.log.size_bytes
         shared = len(self._holders(partition.group_id)) > 1
         cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)

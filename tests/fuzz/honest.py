@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from tests.chaos.history import History, Outcome, Send, check
 from tests.fuzz.values import HONEST
@@ -14,6 +14,7 @@ from tests.integration.support import QUIET
 
 PARTITIONS = 3
 RECORDS_PER_SECOND = 50
+CONNECT_EVERY_SECONDS = 5.0
 END_SECONDS = 60.0
 """Time limit for the last records, long enough for a slow machine."""
 
@@ -24,13 +25,15 @@ class Honest:
     def __init__(self, bootstrap: str) -> None:
         self.latencies: list[tuple[float, float]] = []
         """(sending time, seconds until the acknowledgement), on the monotonic clock."""
+        self.slowest_start_s = 0.0
+        """Longest time until a new client had its metadata."""
         self.assigned = 0
         self.consumed = 0
         self._bootstrap = bootstrap
         self._histories = [History() for _ in range(PARTITIONS)]
         self._errors: list[str] = []
         self._ending, self._sent_all = threading.Event(), threading.Event()
-        self._threads = [threading.Thread(target=work, daemon=True) for work in (self._produce, self._consume)]
+        self._threads = [threading.Thread(target=work, daemon=True) for work in (self._produce, self._consume, self._connect)]
 
     def start(self) -> None:
         for thread in self._threads:
@@ -78,6 +81,15 @@ class Honest:
         if producer.flush(END_SECONDS):
             self._errors.append("honest records were not acknowledged")
         self._sent_all.set()
+
+    def _connect(self) -> None:
+        while not self._ending.wait(CONNECT_EVERY_SECONDS):
+            start = time.monotonic()
+            try:
+                Producer(self._settings()).list_topics(HONEST, timeout=END_SECONDS)
+            except KafkaException as error:
+                self._errors.append(f"a new honest client got no metadata: {error}")
+            self.slowest_start_s = max(self.slowest_start_s, time.monotonic() - start)
 
     def _delivered(self, send: Send) -> Any:
         sent = time.monotonic()

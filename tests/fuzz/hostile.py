@@ -112,7 +112,7 @@ def cpu_seconds(node: NodeProcess) -> float:
 
 
 def handled(node: NodeProcess) -> int:
-    """Requests that have reached a handler. Those of a connection that is closed before its turn do not."""
+    """Requests of all clients that have reached a handler. Those of a connection that is closed before its turn do not."""
     return sum(int(float(count)) for count in re.findall(r"^chronik_requests_total\S+ (\S+)$", node.get("/metrics")[1], re.MULTILINE))
 
 
@@ -169,6 +169,7 @@ def hostile(
         if node.running:
             print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
     print(f"  honest p99: {1000 * honest.p99(quiet, start):.1f} ms before, {1000 * honest.p99(start, end):.1f} ms meanwhile")
+    print(f"  a new honest client waited for {honest.slowest_start_s:.1f} s at most")
     return [*watch.findings(attack), *honest.findings()]
 
 

@@ -53,6 +53,7 @@ class Session:
     def __init__(self, seed: int, number: int, ids: dict[str, bytes]) -> None:
         self.rng = Random(f"{seed}/{number}")
         self.number = number
+        self.made = 0  # requests so far
         self.known = Known(ids, self.rng.choice(GROUPS), self.rng.choice(TRANSACTIONS))
         self.size = self.rng.randint(1, REQUESTS_MAX)
         self.manner = self.rng.choice((polite, polite, polite, at_once, at_once, half, deaf))
@@ -61,8 +62,10 @@ class Session:
 
     def requests(self) -> Iterator[Typed]:
         for key in self.story:
+            self.made += 1
             yield typed(self.rng, self.known, key, self.rng.choice((0, 0, 0, 0, 0, 0.1)))
         for _ in range(self.size):
+            self.made += 1
             yield typed(self.rng, self.known, self.rng.choice(self.keys), self.rng.choice((0, 0.03, 0.15, 0.6)))
 
     def learn(self, request: Typed, answer: bytes) -> None:
@@ -142,7 +145,7 @@ class Attack:
         self.sessions: deque[tuple[int, int]] = deque(maxlen=KEPT)  # (local port, number)
 
     async def run(self, requests: int, connections: int, seconds: float = 1e9) -> None:
-        self._left = requests
+        self._wanted = requests
         self._start = time.monotonic()
         self._end = self._start + seconds
         cpu_before = time.process_time()
@@ -150,10 +153,9 @@ class Attack:
         self.cpu_seconds = time.process_time() - cpu_before
 
     async def _worker(self) -> None:
-        while self._left > 0 and time.monotonic() < self._end:
+        while self.sent < self._wanted and time.monotonic() < self._end:
             number, self._next = self._next, self._next + 1
             session = Session(self.seed, number, self.ids)
-            self._left -= session.size + len(session.story)
             while time.process_time() > self.cpu_share * (time.monotonic() - self._start) + 1:
                 await asyncio.sleep(0.02)
             await self.one(session)
@@ -168,7 +170,7 @@ class Attack:
         except (ConnectionError, asyncio.IncompleteReadError):
             self.outcomes[f"{name}: closed by the node"] += 1
         finally:
-            self.sent += session.size + len(session.story)
+            self.sent += session.made
             writer.transport.abort()
 
     def session_of(self, port: int) -> int:

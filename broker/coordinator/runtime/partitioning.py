@@ -5,10 +5,9 @@ from __future__ import annotations
 
 def java_hash(text: str) -> int:
     """Java's `String.hashCode`: a polynomial in 31 over the UTF-16 units, as a signed 32-bit number."""
-    data = text.encode("utf-16-be", "surrogatepass")
     value = 0
-    for position in range(0, len(data), 2):
-        value = ((value << 5) - value + (data[position] << 8) + data[position + 1]) & 0xFFFFFFFF
+    for unit in memoryview(text.encode("utf-16", "surrogatepass")).cast("H")[1:]:  # without the byte order mark
+        value = ((value << 5) - value + unit) & 0xFFFFFFFF
     return value - (1 << 32) if value & 0x80000000 else value
 
 

@@ -26,13 +26,14 @@ PAUSE_S_MAX = 1.0
 
 
 class Scan(msgspec.Struct, tag=True, frozen=True):
-    """Begin the pass: read the keys. `bytes_per_second`: 0 for no limit. `end_offset`: that of the segments."""
+    """Begin the pass: read the keys. `end_offset`: that of the segments. For the limits see `broker.partition.cleaning.work.Limits`."""
 
     plan: Plan
     max_table_bytes: int
     bytes_per_second: float
     order: bytes
     end_offset: int
+    patience_s: float = 0.0
 
 
 class Rewrite(msgspec.Struct, tag=True, frozen=True):
@@ -77,7 +78,8 @@ _requests = msgspec.msgpack.Decoder(Scan | Rewrite)
 class Helper:
     """Does the work of one pass. `working` is called at least every few seconds meanwhile."""
 
-    def __init__(self, fs: FileSystem, working: Callable[[], None]) -> None:
+    def __init__(self, fs: FileSystem, working: Callable[[], None], allow_rests: Callable[[float], None] = lambda _: None) -> None:
+        self._allow_rests = allow_rests
         self._fs = fs
         self._working = working
         self._warnings: list[str] = []
@@ -104,6 +106,7 @@ class Helper:
                 self._working()
 
     def _scan(self, request: Scan) -> Scanned:
+        self._allow_rests(request.patience_s)
         self._pause_s = STEP_BYTES / request.bytes_per_second if request.bytes_per_second > 0 else 0.0
         self._cleaner = cleaner = SegmentCleaner(request.plan, request.max_table_bytes, self._warnings.append)
         order = msgspec.msgpack.decode(request.order, type=Order)
@@ -125,13 +128,13 @@ class Helper:
         return Rewritten(job.result(), cleaner.settled(), list(self._warnings))
 
 
-def serve(source: BinaryIO, sink: BinaryIO) -> None:
+def serve(source: BinaryIO, sink: BinaryIO, allow_rests: Callable[[float], None]) -> None:
     """Answer requests until the node closes `source`."""
 
     def send(message: bytes = b"") -> None:
         sink.write(frame(message))
         sink.flush()
 
-    helper = Helper(file_system(), send)
+    helper = Helper(file_system(), send, allow_rests)
     while message := receive(source):
         send(helper.answer(message))

@@ -75,7 +75,7 @@ class HelperWork:
 
     def scan(self, log: GroupLog, first_index: int, stop_index: int, end_offset: int) -> Steps:
         job = log.scan_job(first_index, stop_index, lambda *_: False)
-        message = Scan(self._plan, self._limits.max_table_bytes, self._limits.bytes_per_second, job.order(), end_offset)
+        message = Scan(self._plan, self._limits.max_table_bytes, self._limits.bytes_per_second, job.order(), end_offset, self._limits.patience_s)
         return _Request(self, message, lambda: None, self._answered)
 
     def _answered(self, answer: Answer) -> None:

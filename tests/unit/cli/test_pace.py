@@ -5,25 +5,28 @@ import sys
 
 import pytest
 
-from cli.pace import PATIENCE_S, Pace
+from cli.pace import Pace
 from tests.processes import ROOT
 
 
 @pytest.mark.parametrize(("cores", "busy", "rests"), [(1, 0.1, False), (2, 0.1, False), (2, 0.7, True), (8, 5.0, False), (8, 7.0, True)])
 def test_work_rests_only_if_no_core_is_spare(cores: int, busy: float, rests: bool) -> None:
     pace = Pace(cores, iter((100, 100 + busy)).__next__, 0)
+    pace.allow(10)
     assert bool(pace.next(1)[0]) is rests
 
 
 def test_rests_follow_the_load_and_end_in_long_work() -> None:
-    pace = Pace(2, iter((0, 1, 1, 2, 2 * PATIENCE_S)).__next__, 0)
-    assert [bool(pace.next(now_s)[0]) for now_s in (1, 2, 3, PATIENCE_S)] == [True, False, True, False]
+    pace = Pace(2, iter((0, 1, 1, 2, 10)).__next__, 0)
+    pace.allow(10)
+    assert [bool(pace.next(now_s)[0]) for now_s in (1, 2, 3, 10)] == [True, False, True, False]
 
 
 def test_rests_interrupt_a_process_without_disturbing_its_pipes() -> None:
     program = """if True:
         import sys, time
-        from cli.pace import paced
+        from cli.pace import Pace, paced
+        Pace.next = lambda *_: (0.0001, 0.0001)
         rests, sleep = [], time.sleep
         time.sleep = lambda seconds: rests.append(sleep(seconds))
         with paced():

@@ -53,6 +53,13 @@ def test_verify_only_returns_an_abortable_error_from_version_5_on(world: World, 
     assert world.broker.transactions.calls[0][0] == "verify"
 
 
+@pytest.mark.parametrize("version", [3, 5])
+def test_a_repeated_partition_has_one_result(world: World, version: int) -> None:
+    answer = world.client().call(add(version, ("events", 0), ("events", 1), ("events", 0)), AddPartitionsToTxnResponse, version)
+    assert errors(answer, version) == [0, 0]
+    assert world.broker.transactions.calls == [("add", "tx", (5, 1), [("events", 0), ("events", 1)])]
+
+
 def test_the_transaction_log_can_not_be_added(world: World) -> None:
     world.broker.add_topic(TRANSACTIONS_TOPIC, 1)
     answer = world.client().call(add(3, (TRANSACTIONS_TOPIC, 0)), AddPartitionsToTxnResponse, 3)

@@ -6,7 +6,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
-from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from broker.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
 from tests.unit.coordinator.support import subscription
 from tests.unit.handlers.fakes import Client
@@ -43,3 +43,10 @@ def test_a_client_id_of_any_length_does_not_harm_the_group(groups: GroupWorld, c
 def test_members_retry_while_the_coordinator_loads(groups: GroupWorld, client: Client) -> None:
     groups.log.serves = False
     assert join(groups, client, 5).error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
+@pytest.mark.parametrize(("count", "error"), [(100, ErrorCode.MEMBER_ID_REQUIRED), (101, ErrorCode.INVALID_REQUEST)])
+def test_a_member_with_large_subscriptions_does_not_wait_for_a_thread(client: Client, count: int, error: int) -> None:
+    protocols = [JoinGroupRequestProtocol(name=f"p{number}", metadata=bytes(500)) for number in range(count)]
+    request = JoinGroupRequest(group_id="g", session_timeout_ms=10_000, rebalance_timeout_ms=60_000, protocol_type="consumer", protocols=protocols)
+    assert client.call(request, JoinGroupResponse, 5).error_code == error

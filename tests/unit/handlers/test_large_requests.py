@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -248,3 +249,20 @@ async def test_a_task_that_gives_up_passes_the_lock_on() -> None:
     assert order[0] == 9 and order[-1] == 7
     async with lock.hold(1):
         pass
+
+
+async def test_requests_of_closed_connections_are_released_while_they_wait() -> None:
+    world = World()
+    body = list_groups.ListGroupsRequest(states_filter=["x" * 30_000] * 10).encode(5)
+    tracemalloc.start()
+    try:
+        clients = [world.client() for _ in range(30)]
+        for client in clients:
+            client.send(16, 5, body)
+        await asyncio.sleep(0)  # the first is being decoded
+        for client in clients:
+            client.connection.connection_lost(None)
+        assert tracemalloc.get_traced_memory()[0] < 10 * len(body)
+    finally:
+        tracemalloc.stop()
+    await until(lambda: not world.dispatcher._tasks)

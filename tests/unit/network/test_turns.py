@@ -59,7 +59,7 @@ class Busy(Server):
         """Send a cheap request. Returns how many milliseconds other requests take until its response."""
         start_ns, before = self.now_ns, len(client.transport.written)
         ask(client, 0)
-        for _ in range(10_000):
+        for _ in range(20_000):
             if len(client.transport.written) > before:
                 return (self.now_ns - start_ns) // MS
             self.one_turn()
@@ -95,6 +95,15 @@ def test_new_connections_come_after_those_with_cheap_requests(server: Busy) -> N
     for _ in range(50):
         ask(server.client(), 10)
     assert server.work_before_answer(honest) <= 10 * (1 + REST_FACTOR)
+
+
+def test_a_new_connection_is_served_before_its_client_gives_up(server: Busy) -> None:
+    server.listener.administrative_turns.give_way = lambda: True
+    for _ in range(300):
+        ask(server.client(), 1, 100)
+    for _ in range(10_000):
+        server.one_turn()
+    assert server.work_before_answer(server.client()) < 10_000
 
 
 def test_a_turn_of_the_event_loop_ends_after_its_share(server: Busy) -> None:
