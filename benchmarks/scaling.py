@@ -3,6 +3,9 @@
 It shows whether the workers of a node (docs/workers.md) slow each other down, on a machine with fewer cores than workers.
 The partitions have one replica, because one broker cannot hold more. Needs root and control groups with a CPU limit.
 
+A single broker, in a cluster of its own, is measured at the same time as the others. So both get cores of the same speed, which on a shared
+machine changes from second to second, and with the number of processes that use a core's cache.
+
 A tenth of a core stands for a core that is ten times slower. Heartbeats are as much rarer, so that they take the same part of it as of a whole core.
 """
 
@@ -14,14 +17,15 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
 from benchmarks.client.wire import leaders
-from benchmarks.context import Context, WorkloadError
+from benchmarks.context import Context, Phase, WorkloadError
 from benchmarks.ports import free_base
 from benchmarks.processes import Children
 from benchmarks.results import FOLDER
@@ -114,9 +118,17 @@ def limited(system: ProcessSystem, percent: float) -> Iterator[None]:
             limit.remove()
 
 
+class Running(NamedTuple):
+    context: Context
+    topic: str
+
+    def flood(self, seconds: float, **more: str) -> list[Phase]:
+        return self.context.phases("flood", topic=self.topic, seconds=seconds, **more)
+
+
 @contextmanager
-def running(name: str, brokers: int, children: Children, options: argparse.Namespace) -> Iterator[Callable[[], Values]]:
-    """Start, warm up and limit a system. Yields the function that measures the MB/s of each of PHASES once."""
+def running(name: str, brokers: int, children: Children, options: argparse.Namespace) -> Iterator[Running]:
+    """Start, warm up and limit a system."""
     system = Workers(children, 1 if options.usual_heartbeats else 100 / options.percent) if name == "chronik" else Kafka(children)
     system.nodes = brokers
     with tempfile.TemporaryDirectory(prefix=f"bench-{name}-", dir=options.dir, ignore_cleanup_errors=True) as directory, ExitStack() as stack:
@@ -130,23 +142,31 @@ def running(name: str, brokers: int, children: Children, options: argparse.Names
             raise WorkloadError(f"the brokers of {name} lead different numbers of partitions: {sorted(led.values())}")
         context.job("flood", topic=topic, seconds=WARM_UP_SECONDS[name] * brokers)
         stack.enter_context(limited(system, options.percent))
-        yield lambda: {phase.name: rates(phase)["mb_per_s"] for phase in context.phases("flood", topic=topic, seconds=options.seconds)}
+        yield Running(context, topic)
 
 
 def measure(name: str, children: Children, options: argparse.Namespace) -> dict[int, list[Values]]:
-    """The rounds for each number of brokers. In each, they are compared with a single broker right before them: the speed of a machine changes."""
+    """The rounds for each number of brokers."""
     found: dict[int, list[Values]] = {}
     for brokers in options.brokers:
         with running(name, 1, children, options) as single, running(name, brokers, children, options) as several:
-            found[brokers] = [compare(single(), several()) for _ in range(options.rounds)]
+            found[brokers] = [compare(single, several, options) for _ in range(options.rounds)]
         middle = medians(found[brokers])
         shown = ", ".join(f"{phase} {middle[f'{phase}_mb_per_s']:.1f} MB/s = {middle[f'{phase}_ratio'] / brokers:.2f} x N" for phase in PHASES)
         print(f"[{time.strftime('%H:%M:%S')}] {name}, {brokers} brokers: {shown}", flush=True)
     return found
 
 
-def compare(single: Values, several: Values) -> Values:
-    return {f"{phase}_mb_per_s": several[phase] for phase in PHASES} | {f"{phase}_ratio": several[phase] / single[phase] for phase in PHASES}
+def compare(single: Running, several: Running, options: argparse.Namespace) -> Values:
+    """One round: MB/s and CPU use of `several`, and the ratio of its rate to that of `single`."""
+    if options.in_turn:
+        references = [rates(phase)["mb_per_s"] for phase in single.flood(options.seconds)]
+        phases = several.flood(options.seconds)
+    else:
+        phases = several.flood(options.seconds, other_bootstrap=single.context.system.bootstrap, other_topic=single.topic)
+        references = [phase.values["other_bytes"] / 1e6 / phase.values["seconds"] for phase in phases]
+    found = {f"{phase.name}_{metric}": rates(phase)[metric] for phase in phases for metric in ("mb_per_s", "cpu_percent")}
+    return found | {f"{name}_ratio": found[f"{name}_mb_per_s"] / reference for name, reference in zip(PHASES, references, strict=True)}
 
 
 def draw(found: dict[str, dict[int, list[Values]]], path: Path) -> None:
@@ -173,9 +193,10 @@ def draw(found: dict[str, dict[int, list[Values]]], path: Path) -> None:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scaling", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--percent", type=float, default=10.0, help="share of a core for each broker")
-    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--brokers", type=int, nargs="+", default=[2, 4, 8], help="numbers to compare with one")
+    parser.add_argument("--in-turn", action="store_true", help="measure the single broker before the others, not at the same time")
     parser.add_argument("--usual-heartbeats", action="store_true", help="do not make Chronik's heartbeats rarer")
     parser.add_argument("--systems", default="chronik,kafka")
     parser.add_argument("--dir", type=Path, help="directory for the data; one in memory takes the disk out of the measurement")
@@ -186,7 +207,12 @@ def main(arguments: Sequence[str]) -> int:
         found = {name: measure(name, children, options) for name in options.systems.split(",")}
     finally:
         children.stop_all()
-    about = {"percent_of_a_core": options.percent, "seconds": options.seconds, "usual_heartbeats": options.usual_heartbeats}
+    about = {
+        "percent_of_a_core": options.percent,
+        "seconds": options.seconds,
+        "usual_heartbeats": options.usual_heartbeats,
+        "in_turn": options.in_turn,
+    }
     options.output.write_text(json.dumps({**about, "rounds": found}, indent=1) + "\n")
     draw(found, options.output.with_suffix(".png"))
     return 0

@@ -145,8 +145,8 @@ class Driver:
         return not self.context.stopped and not group.closed
 
     def is_writing(self) -> bool:
-        """Whether entries wait for an fsync here, or for followers."""
-        return self.flushing.out or self.context.uncommitted_entries > 0
+        """Whether entries were written in the last moments."""
+        return not self.flushing.at_rest
 
     def schedule_turn(self) -> None:
         self.context.schedule_turn()

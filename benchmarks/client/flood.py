@@ -58,15 +58,20 @@ def _repeat(address: tuple[str, int], requests: Sequence[bytes], succeeded: Call
 
 
 def run(job: Job) -> None:
-    """Job key: seconds, of each of the phases "produce" and "fetch". One connection for each partition."""
+    """Job keys: seconds, of each of the phases "produce" and "fetch". One connection for each partition.
+
+    With other_bootstrap and other_topic, that cluster gets the same load at the same time; its result is `other_bytes`.
+    """
     batch = bytes(build_batch([Record(0, int(time.time() * 1000), None, os.urandom(RECORD_BYTES))] * BATCH_RECORDS))
-    addresses = leaders(job.bootstrap, job.topic)
-    with ThreadPoolExecutor(len(addresses)) as threads:
+    clusters = {"bytes": (job.bootstrap, job.topic), "other_bytes": (job.text("other_bootstrap"), job.text("other_topic"))}
+    places = [(name, topic, *place) for name, (bootstrap, topic) in clusters.items() if topic for place in leaders(bootstrap, topic).items()]
+    with ThreadPoolExecutor(len(places)) as threads:
         for phase, requests_of, succeeded in (("produce", _produce_requests, _produced), ("fetch", _fetch_requests, _fetched)):
-            requests = {partition: requests_of(job.topic, partition, batch) for partition in addresses}
+            loads = [(name, address, requests_of(topic, partition, batch)) for name, topic, partition, address in places]
             job.begin()
             start = time.perf_counter()
             end = start + job.number("seconds")
-            running = [threads.submit(_repeat, address, requests[partition], succeeded, end) for partition, address in addresses.items()]
-            records = BATCH_RECORDS * sum(one.result() for one in running)
-            job.end(phase, seconds=time.perf_counter() - start, records=records, bytes=records * RECORD_BYTES)
+            sizes = dict.fromkeys(clusters, 0)
+            for name, running in [(name, threads.submit(_repeat, address, requests, succeeded, end)) for name, address, requests in loads]:
+                sizes[name] += running.result() * BATCH_RECORDS * RECORD_BYTES
+            job.end(phase, seconds=time.perf_counter() - start, records=sizes["bytes"] // RECORD_BYTES, **sizes)

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 TURN_NS = 1_000_000
@@ -23,6 +22,7 @@ CREDIT_NS = 10_000_000
 NEW_NS = 2_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
 REST_MS_MAX = 50
+GIVE_WAY_FACTOR = 3
 
 
 class Share:
@@ -37,7 +37,7 @@ class Share:
 
 class Turns:
     """One queue. `full`: its requests have used up this turn of the loop. `rest_factor`: after a full turn it rests for this multiple of their time,
-    and three times as long if `give_way()` says that more urgent work is in progress.
+    and longer if `give_way()` says that more urgent work is in progress.
 
     Invariant: `_begin` is scheduled while `full` is True, or while something waits.
 
@@ -120,13 +120,7 @@ class Turns:
         if rest_ms and self._unrested_ns > TURN_NS:
             self._unrested_ns = 0
             self.full = True
-            self._call_later(rest_ms, partial(self._rested, rest_ms))
-        else:
-            self._serve()
-
-    def _rested(self, rest_ms: int) -> None:
-        if self.give_way():
-            self._call_later(2 * rest_ms, self._serve)
+            self._call_later(rest_ms * (GIVE_WAY_FACTOR if self.give_way() else 1), self._serve)
         else:
             self._serve()
 

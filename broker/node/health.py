@@ -62,7 +62,7 @@ class Health:
         """Watch the disk and the other nodes, and log problems. Called about twice a second."""
         self.disk.run(now_ms, self._base.tasks.spawn)
         if self._progress.member is not None:
-            self.neighbours.run(now_ms)
+            self.neighbours.run(now_ms, self.leader_id())
         if self._progress.stage == "ready":
             self._log.note(now_ms, self.problems())
 

@@ -19,7 +19,11 @@ from raft.api import Clock
 METHOD_REPORT = "node.report"
 CALL_TIMEOUT_MS = 1_000
 ASK_EVERY_MS = 2_000
-REPORT_VALID_MS = 10_000
+MS_PER_PEER = 1_000
+"""In a larger cluster, nodes that have nothing to report are asked less often. The calls would grow with the square of its size."""
+ASK_EVERY_MS_MAX = 10_000
+REPORT_VALID_MS = 8_000
+"""After the next report was due."""
 
 
 class Follower(msgspec.Struct, frozen=True):
@@ -102,7 +106,7 @@ class Neighbours:
 
     def reports(self) -> dict[int, Received]:
         """The newest reports of the nodes that respond."""
-        oldest = self._clock.now_ms() - REPORT_VALID_MS
+        oldest = self._clock.now_ms() - self._interval_ms() - REPORT_VALID_MS
         return {node: found for node, found in self._received.items() if found.at_ms >= oldest and node not in self.absent}
 
     def last_report(self, node: int) -> NodeReport | None:
@@ -110,8 +114,8 @@ class Neighbours:
         received = self._received.get(node)
         return received.report if received is not None else None
 
-    def run(self, now_ms: int) -> None:
-        """Called about twice a second. A node counts as absent when it is missing in two calls in a row."""
+    def run(self, now_ms: int, leader: int = -1) -> None:
+        """Called about twice a second. A node counts as absent when it is missing in two calls in a row. `leader`: that of `__meta`."""
         alive, wall_ms, known = self._alive(), self._wall_time_ms(), self._links.peers
         missed: dict[int, Absence] = {}
         for node, address in known.items():
@@ -119,14 +123,23 @@ class Neighbours:
                 self._seen_ms[node] = wall_ms
             else:
                 missed[node] = self._missed.get(node) or Absence(self._seen_ms.get(node, wall_ms))
-            if now_ms >= self._asked_ms.get(node, 0):
-                self._asked_ms[node] = now_ms + ASK_EVERY_MS
+            interval_ms = self._interval_ms() if node in alive and node != leader and self._is_quiet(node) else ASK_EVERY_MS
+            if node not in self._asked_ms or now_ms >= self._asked_ms[node] + interval_ms:
+                self._asked_ms[node] = now_ms
                 self._tasks.spawn(self._ask_why(node, address) if node in missed else self._ask(node))
         self.absent = {node: absence for node, absence in missed.items() if node in self._missed}
         self._missed = missed
         for table in (self._received, self._asked_ms, self._seen_ms):
             for node in table.keys() - known.keys():
                 del table[node]
+
+    def _interval_ms(self) -> int:
+        return min(max(MS_PER_PEER * len(self._links.peers), ASK_EVERY_MS), ASK_EVERY_MS_MAX)
+
+    def _is_quiet(self, node: int) -> bool:
+        """Whether it has answered the last call, and had neither problems nor tasks."""
+        received = self._received.get(node)
+        return received is not None and received.at_ms >= self._asked_ms.get(node, 0) and not (received.report.problems or received.report.tasks)
 
     async def _ask(self, node: int) -> None:
         sent_ms = self._clock.now_ms()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import pytest
@@ -20,7 +21,7 @@ from broker.records.batch import TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
 from broker.records.control import Marker, markers_of
 from broker.records.reader import Record, max_timestamp, read_batches
-from broker.replicas.cleaning import PARTITIONS_PER_TURN, RETRY_MS, Cleaning
+from broker.replicas.cleaning import PARTITIONS_PER_TURN, PATIENCE_MS, RETRY_MS, Cleaning
 from raft.api import Proposal, ReplicaStatus
 from tests.clock import ManualClock
 from tests.unit.partition.fakes import TOPIC_ID, FakeGroup, Replica
@@ -508,3 +509,19 @@ def test_max_compaction_lag_holds_for_a_first_segment_that_waited_in_the_journal
     assert node.partition.maybe_start_segment(node.partition.segments()[-1])
     settle(node.store)
     assert node.clean() == 1
+
+
+def test_compaction_that_falls_behind_no_longer_slows_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    allowed: list[float] = []
+    monkeypatch.setattr("broker.partition.cleaning.cleaner.HELPER_BYTES", 0)
+    monkeypatch.setattr(Node, "start_helper", Inside)
+    monkeypatch.setitem(globals(), "Helper", partial(Helper, allow_rests=allowed.append))
+    node = filled(min_cleanable_ratio=0.0)
+    for new_records in (True, True, True, True, False, True):
+        if new_records:
+            node.produce((b"a", b"again"))
+            node.roll()
+        node.cleaning.run(node.timers.now, {GROUP: node.partition})
+        node.timers.advance(PATIENCE_MS // 2)
+        settle(node.store)
+    assert [seconds * 1000 / PATIENCE_MS for seconds in allowed] == [1, 0.5, 0, 0, 1]
