@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -122,7 +122,7 @@ class Running(NamedTuple):
     context: Context
     topic: str
 
-    def flood(self, seconds: float, **more: str) -> list[Phase]:
+    def flood(self, seconds: float, **more: Any) -> list[Phase]:
         return self.context.phases("flood", topic=self.topic, seconds=seconds, **more)
 
 

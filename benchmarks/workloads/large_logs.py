@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 
-from confluent_kafka import Producer, TopicPartition
-from confluent_kafka.admin import OffsetSpec
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks.client.job import PROMPT
 from benchmarks.context import Context, WorkloadError, finish_external, kcat, start_external
@@ -54,8 +54,8 @@ def _write_to_each(context: Context, topic: str, partitions: int) -> None:
 
 
 def _first_offset(context: Context, topic: str) -> int:
-    admin, partition = context.admin(), TopicPartition(topic, 0)
-    return int(admin.list_offsets({partition: OffsetSpec.earliest()})[partition].result(30).offset)
+    with closing(Consumer({"bootstrap.servers": context.system.bootstrap, "group.id": "unused", "log_level": 0})) as consumer:
+        return int(consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=30)[0])
 
 
 def retention(context: Context) -> Values:
