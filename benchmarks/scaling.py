@@ -33,7 +33,7 @@ from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
 from benchmarks.systems.processes import ProcessSystem
 from benchmarks.workloads.base import Values, medians, rates
-from broker.config import RaftConfig
+from broker.config import NetworkConfig, RaftConfig
 
 CGROUPS = Path("/sys/fs/cgroup")
 PERIOD_US = 100_000
@@ -47,7 +47,7 @@ COLOURS = {"chronik": "#1f6f8b", "kafka": "#d9822b"}
 
 
 class Workers(Chronik):
-    """One node with a worker for each broker. Its Raft timers are `slower` times as long as usual."""
+    """One node with a worker for each broker. Its Raft timers and keep-alive interval are `slower` times as long as usual."""
 
     def __init__(self, children: Children, slower: float) -> None:
         super().__init__(children)
@@ -68,6 +68,7 @@ class Workers(Chronik):
             "CLUSTER_API_PORT": "0",
             "CHRONIK_WORKERS_FIRST_PORT": str(free_base(range(3 * self.nodes))),
             "CHRONIK_CLUSTER_RAFT_HEARTBEAT_INTERVAL_MS": str(int(usual.heartbeat_interval_ms * self._slower)),
+            "CHRONIK_CLUSTER_NETWORK_KEEPALIVE_INTERVAL_MS": str(int(NetworkConfig().keepalive_interval_ms * self._slower)),
             "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": str(int(usual.election_timeout_ms * self._slower)),
         }
 
@@ -193,7 +194,7 @@ def draw(found: dict[str, dict[int, list[Values]]], path: Path) -> None:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scaling", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--percent", type=float, default=10.0, help="share of a core for each broker")
-    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each measurement")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--brokers", type=int, nargs="+", default=[2, 4, 8], help="numbers to compare with one")
     parser.add_argument("--in-turn", action="store_true", help="measure the single broker before the others, not at the same time")

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import cycle
 
 from benchmarks.client.job import Job
-from benchmarks.client.wire import frame_of, leaders
+from benchmarks.client.wire import frame_of, greet, leaders
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -20,17 +23,26 @@ RECORD_BYTES, BATCH_RECORDS = 1024, 16
 """The default batch size of Kafka's producer."""
 IN_FLIGHT = 5
 FETCHED_BATCHES = 20
-"""Consumers read the first batches of their partition again and again."""
+"""Consumers read the last batches of their partition again and again. Of older ones, some would come from a cache, others not."""
 PRODUCE_VERSION, FETCH_VERSION = 8, 11
 
 
-def _produce_requests(topic: str, partition: int, batch: bytes) -> list[bytes]:
+def _produce_requests(_address: tuple[str, int], topic: str, partition: int, batch: bytes) -> list[bytes]:
     data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=partition, records=batch)])
     return [frame_of(ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=[data]), PRODUCE_VERSION, 1)] * IN_FLIGHT
 
 
-def _fetch_requests(topic: str, partition: int, batch: bytes) -> list[bytes]:
-    places = [FetchPartition(partition=partition, fetch_offset=n * BATCH_RECORDS, partition_max_bytes=len(batch)) for n in range(FETCHED_BATCHES)]
+async def _end_offset(address: tuple[str, int], topic: str, partition: int) -> int:
+    asked = ListOffsetsTopic(name=topic, partitions=[ListOffsetsPartition(partition_index=partition, timestamp=-1)])
+    with closing(await greet(*address)) as connection:
+        response = await connection.call(ListOffsetsRequest(replica_id=-1, topics=[asked]), ListOffsetsResponse, 5)
+    return int(response.topics[0].partitions[0].offset)
+
+
+def _fetch_requests(address: tuple[str, int], topic: str, partition: int, batch: bytes) -> list[bytes]:
+    end = asyncio.run(_end_offset(address, topic, partition))
+    offsets = range(end - FETCHED_BATCHES * BATCH_RECORDS, end, BATCH_RECORDS)
+    places = [FetchPartition(partition=partition, fetch_offset=offset, partition_max_bytes=len(batch)) for offset in offsets]
     return [frame_of(FetchRequest(topics=[FetchTopic(topic=topic, partitions=[place])]), FETCH_VERSION, 1) for place in places]
 
 
@@ -67,7 +79,7 @@ def run(job: Job) -> None:
     places = [(name, topic, *place) for name, (bootstrap, topic) in clusters.items() if topic for place in leaders(bootstrap, topic).items()]
     with ThreadPoolExecutor(len(places)) as threads:
         for phase, requests_of, succeeded in (("produce", _produce_requests, _produced), ("fetch", _fetch_requests, _fetched)):
-            loads = [(name, address, requests_of(topic, partition, batch)) for name, topic, partition, address in places]
+            loads = [(name, address, requests_of(address, topic, partition, batch)) for name, topic, partition, address in places]
             job.begin()
             start = time.perf_counter()
             end = start + job.number("seconds")

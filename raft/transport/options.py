@@ -92,6 +92,7 @@ def channel_options(config: NetworkConfig) -> list[tuple[str, Any]]:
         ("grpc.min_reconnect_backoff_ms", config.connect_timeout_ms),
         ("grpc.max_reconnect_backoff_ms", config.backoff_max_ms),
         ("grpc.enable_retries", 0),
+        ("grpc.http2.bdp_probe", 0),  # pings that find the best receive window; a caller receives little
         ("grpc.enable_http_proxy", 0),
         *_common_options(config),
     ]

@@ -97,7 +97,7 @@ class Load:
     # -- producer -------------------------------------------------------------------------------------------------
 
     def _produce(self) -> None:
-        settings = {"enable.idempotence": True, "linger.ms": 2, "message.timeout.ms": 600_000, "retry.backoff.ms": 50, "retry.backoff.max.ms": 200}
+        settings = {"enable.idempotence": True, "linger.ms": 2, "message.timeout.ms": 0, "retry.backoff.ms": 50, "retry.backoff.max.ms": 200}
         metadata = {"topic.metadata.refresh.interval.ms": 1000}
         producer = Producer(
             {"bootstrap.servers": self.bootstrap, "error_cb": self._on_error, **settings, **metadata, **CLIENT, "socket.timeout.ms": 10_000}
