@@ -249,7 +249,8 @@ class LargeRequests:
             return  # the client has disconnected
         part = _part_of(request, request.buffer)
         part.position, part.decoded, decoded = request.position, decoded, None
-        response = await self._handle_part(part, handle)
+        with self._counted([bytes(part.buffer)]):  # the handler may keep it after the client has disconnected
+            response = await self._handle_part(part, handle)
         if response is None:
             request.close()
         else:

@@ -21,6 +21,7 @@ from broker.handlers.large_requests import (
     REQUEST_BYTES_MAX,
     SHAPES,
     TOGETHER_MAX,
+    LargeRequests,
     encode_parts,
     merge,
     split,
@@ -266,3 +267,18 @@ async def test_requests_of_closed_connections_are_released_while_they_wait() -> 
     finally:
         tracemalloc.stop()
     await until(lambda: not world.dispatcher._tasks)
+
+
+async def test_a_request_that_its_handler_keeps_is_counted_after_a_disconnect() -> None:
+    world = World()
+    kept: list[Any] = []
+    route, budget = world.dispatcher.routes[16], world.services.budget
+    route.handle = kept.append
+    LargeRequests(world.dispatcher, budget).wrap(route)
+    client = world.client()
+    client.send(16, 5, list_groups.ListGroupsRequest(states_filter=["x" * 30_000] * 10).encode(5))
+    await until(lambda: kept)
+    client.connection.connection_lost(None)
+    assert budget.used_bytes > 300_000
+    kept[0].close()
+    await until(lambda: not budget.used_bytes)
