@@ -125,9 +125,11 @@ def slowest_requests(node: NodeProcess, count: int = 6) -> str:
     return ", ".join(f"{api} {1000 * float(most):.0f} ms ({float(total[api]):.1f} s)" for api, most in longest[:count])
 
 
-def _use_idle_time() -> None:
-    """Attackers have machines of their own. This one must not hurt the nodes by taking their cores."""
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+def _lower_priority(idle: bool) -> None:
+    """Attackers have machines of their own, so this one must not take the nodes' cores. With `idle` it would starve beside other tests."""
+    os.setpriority(os.PRIO_PROCESS, 0, 19)
+    if idle:
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
 
 def _run(attack: Attack, requests: int, connections: int, crowded: int, seconds: float) -> Attack:
@@ -158,7 +160,8 @@ def hostile(
     nodes = list(cluster.nodes.values())
     used = [cpu_seconds(node) for node in nodes]
     start = time.monotonic()
-    with ProcessPoolExecutor(1, get_context("spawn"), _use_idle_time) as process:
+    measures_latency = quiet_seconds >= QUIET_SECONDS
+    with ProcessPoolExecutor(1, get_context("spawn"), _lower_priority, (measures_latency,)) as process:
         attack = process.submit(_run, attack, requests, connections, crowded, seconds).result()
     end = time.monotonic()
     shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
