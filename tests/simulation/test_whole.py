@@ -94,3 +94,7 @@ def test_replicas_made_from_old_metadata_are_found() -> None:
     with mutated("nodes: replicas are made from metadata that may be old"), pytest.raises(Broken):
         for seed in (3, 5, 7, *range(8, 30)):
             run_seed(seed, WHOLE)
+
+
+def test_a_delayed_call_does_not_reach_a_process_that_has_ended() -> None:
+    assert run_seed(25012, "cluster").counts["acknowledged"]

@@ -134,7 +134,8 @@ class SimTransport(Port):
                 result = error
             self._carry(far, near, lambda: settle(result))
 
-        self._carry(near, far, lambda: far.begin(execute()))
+        called = far.clock  # a call that a cut has delayed must not reach the next process of that node
+        self._carry(near, far, lambda: far.begin(execute()) if called.alive else None)
         limit_ms = REQUEST_TIMEOUT_MS if timeout_ms is None else timeout_ms
         near.clock.call_later(limit_ms, lambda: settle(UnreachableError(f"{method}: no answer from {address}", unknown=True)))
         far.waiting.append(lambda: near.clock.run(lambda: settle(UnreachableError(f"{method}: the connection to {address} broke", unknown=True))))
