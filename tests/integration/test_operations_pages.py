@@ -12,6 +12,7 @@ from benchmarks.ports import free_ports
 from tests.integration.pages import Runner
 from tests.integration.support import make_topic, produce, producer_of
 from tests.integration.test_metadata_snapshots import admin_of, change_metadata
+from tests.integration.test_security import kraft_ctl
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 from tests.unit.test_deploy import named_metrics
 
@@ -78,6 +79,13 @@ def make_second_topic(cluster: ProcessCluster) -> None:
         make_topic(cluster, "payments", 3)
 
 
+def leave_unread(cluster: ProcessCluster) -> None:
+    """A group has read everything, then each partition gets new records."""
+    assert kraft_ctl(cluster, "group", "reset", "billing", "--topic", "orders", "--to-latest").returncode == 0
+    for partition in range(3):
+        produce(producer_of(cluster), "orders", [b"espresso"] * 10, partition=partition)
+
+
 def scenes(cluster: ProcessCluster) -> dict[str, Callable[[int], object]]:
     """What the comments "scene: …" on the pages do. Most of them concern one node."""
     nodes = cluster.nodes
@@ -140,6 +148,7 @@ def scenes(cluster: ProcessCluster) -> dict[str, Callable[[int], object]]:
         "correct the seeds of": lambda number: correct_seeds(nodes[number], nodes[1]),
         "restart all": lambda _: restart_all(cluster),
         "second topic": lambda _: make_second_topic(cluster),
+        "unread records": lambda _: leave_unread(cluster),
         "start new": lambda number: start_new(number, nodes[1].raft),
         "forget": lambda number: forget(nodes.pop(number)),
         "fill the disk of": fill_disk,
