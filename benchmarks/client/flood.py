@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
+import selectors
 import socket
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from itertools import cycle
 
 from benchmarks.client.job import Job
-from benchmarks.client.wire import frame_of, greet, leaders
+from benchmarks.client.wire import end_offsets, frame_of, leaders
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -22,6 +20,7 @@ from broker.records.reader import Record
 RECORD_BYTES, BATCH_RECORDS = 1024, 16
 """The default batch size of Kafka's producer."""
 IN_FLIGHT = 5
+BUFFER_BYTES = 2 * IN_FLIGHT * BATCH_RECORDS * RECORD_BYTES
 FETCHED_BATCHES = 20
 """Consumers read the last batches of their partition again and again. Of older ones, some would come from a cache, others not."""
 PRODUCE_VERSION, FETCH_VERSION = 8, 11
@@ -32,41 +31,65 @@ def _produce_requests(_address: tuple[str, int], topic: str, partition: int, bat
     return [frame_of(ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=[data]), PRODUCE_VERSION, 1)] * IN_FLIGHT
 
 
-async def _end_offset(address: tuple[str, int], topic: str, partition: int) -> int:
-    asked = ListOffsetsTopic(name=topic, partitions=[ListOffsetsPartition(partition_index=partition, timestamp=-1)])
-    with closing(await greet(*address)) as connection:
-        response = await connection.call(ListOffsetsRequest(replica_id=-1, topics=[asked]), ListOffsetsResponse, 5)
-    return int(response.topics[0].partitions[0].offset)
-
-
 def _fetch_requests(address: tuple[str, int], topic: str, partition: int, batch: bytes) -> list[bytes]:
-    end = asyncio.run(_end_offset(address, topic, partition))
+    (end,) = asyncio.run(end_offsets(address, {topic: [partition]}))
     offsets = range(end - FETCHED_BATCHES * BATCH_RECORDS, end, BATCH_RECORDS)
     places = [FetchPartition(partition=partition, fetch_offset=offset, partition_max_bytes=len(batch)) for offset in offsets]
     return [frame_of(FetchRequest(topics=[FetchTopic(topic=topic, partitions=[place])]), FETCH_VERSION, 1) for place in places]
 
 
-def _produced(response: bytes) -> bool:
+def _produced(response: memoryview) -> bool:
     return not ProduceResponse.decode(response, 4, PRODUCE_VERSION)[0].responses[0].partition_responses[0].error_code
 
 
-def _fetched(response: bytes) -> bool:
+def _fetched(response: memoryview) -> bool:
     return bool(FetchResponse.decode(response, 4, FETCH_VERSION)[0].responses[0].partitions[0].records)
 
 
-def _repeat(address: tuple[str, int], requests: Sequence[bytes], succeeded: Callable[[bytes], bool], end: float) -> int:
-    """Send IN_FLIGHT requests at a time until `end`, FETCHED_BATCHES at least. Returns their number. Raises ConnectionError if one fails."""
-    rounds = cycle([b"".join(requests[at : at + IN_FLIGHT]) for at in range(0, len(requests), IN_FLIGHT)])
-    count = 0
-    with socket.create_connection(address) as connection, connection.makefile("rb", 1 << 18) as responses:
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while time.perf_counter() < end or count < FETCHED_BATCHES:
-            connection.sendall(next(rounds))
-            for _ in range(IN_FLIGHT):
-                if not succeeded(responses.read(int.from_bytes(responses.read(4), "big"))):
-                    raise ConnectionError(f"a request to {address} has failed")
-            count += IN_FLIGHT
-    return count
+class _Load:
+    """One connection that sends IN_FLIGHT requests at a time. `count`: the responses so far."""
+
+    def __init__(self, address: tuple[str, int], requests: Sequence[bytes], succeeded: Callable[[memoryview], bool]) -> None:
+        self.socket = socket.create_connection(address)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)  # so that sending never waits
+        self.count = 0
+        self._rounds = cycle([b"".join(requests[at : at + IN_FLIGHT]) for at in range(0, len(requests), IN_FLIGHT)])
+        self._succeeded = succeeded
+        self._buffer = memoryview(bytearray(BUFFER_BYTES))
+        self._start = self._end = 0
+
+    def send(self) -> None:
+        self._start = self._end = 0
+        self.socket.sendall(next(self._rounds))
+
+    def receive(self) -> bool:
+        """Take what has arrived. Returns whether all requests have their response. Raises ConnectionError if one has failed."""
+        size = self.socket.recv_into(self._buffer[self._end :])
+        if not size:
+            raise ConnectionError("a broker has closed the connection")
+        self._end += size
+        while (end := self._start + 4 + int.from_bytes(self._buffer[self._start : self._start + 4], "big")) <= self._end:
+            if not self._succeeded(self._buffer[self._start + 4 : end]):
+                raise ConnectionError(f"a request to {self.socket.getpeername()} has failed")
+            self._start = end
+            self.count += 1
+        return self._start > 0 and not self.count % IN_FLIGHT
+
+
+def _repeat(loads: Sequence[_Load], end: float) -> None:
+    """Keep all connections busy until `end`, for FETCHED_BATCHES requests at least. Threads would take the cores from the brokers again and again."""
+    with selectors.DefaultSelector() as selector:
+        for load in loads:
+            selector.register(load.socket, selectors.EVENT_READ, load)
+            load.send()
+        while selector.get_map():
+            for load in [key.data for key, _ in selector.select() if key.data.receive()]:
+                if time.perf_counter() < end or load.count < FETCHED_BATCHES:
+                    load.send()
+                else:
+                    selector.unregister(load.socket)
+                    load.socket.close()
 
 
 def run(job: Job) -> None:
@@ -77,13 +100,10 @@ def run(job: Job) -> None:
     batch = bytes(build_batch([Record(0, int(time.time() * 1000), None, os.urandom(RECORD_BYTES))] * BATCH_RECORDS))
     clusters = {"bytes": (job.bootstrap, job.topic), "other_bytes": (job.text("other_bootstrap"), job.text("other_topic"))}
     places = [(name, topic, *place) for name, (bootstrap, topic) in clusters.items() if topic for place in leaders(bootstrap, topic).items()]
-    with ThreadPoolExecutor(len(places)) as threads:
-        for phase, requests_of, succeeded in (("produce", _produce_requests, _produced), ("fetch", _fetch_requests, _fetched)):
-            loads = [(name, address, requests_of(address, topic, partition, batch)) for name, topic, partition, address in places]
-            job.begin()
-            start = time.perf_counter()
-            end = start + job.number("seconds")
-            sizes = dict.fromkeys(clusters, 0)
-            for name, running in [(name, threads.submit(_repeat, address, requests, succeeded, end)) for name, address, requests in loads]:
-                sizes[name] += running.result() * BATCH_RECORDS * RECORD_BYTES
-            job.end(phase, seconds=time.perf_counter() - start, records=sizes["bytes"] // RECORD_BYTES, **sizes)
+    for phase, requests_of, succeeded in (("produce", _produce_requests, _produced), ("fetch", _fetch_requests, _fetched)):
+        loads = {_Load(address, requests_of(address, topic, partition, batch), succeeded): name for name, topic, partition, address in places}
+        job.begin()
+        start = time.perf_counter()
+        _repeat(list(loads), start + job.number("seconds"))
+        sizes = {name: sum(load.count for load in loads if loads[load] == name) * BATCH_RECORDS * RECORD_BYTES for name in clusters}
+        job.end(phase, seconds=time.perf_counter() - start, records=sizes["bytes"] // RECORD_BYTES, **sizes)

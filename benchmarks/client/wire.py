@@ -8,12 +8,15 @@ from __future__ import annotations
 import asyncio
 import struct
 import time
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from typing import TypeVar
 
 from confluent_kafka.admin import AdminClient
 
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 from broker.protocol.message import Message
 
 Response = TypeVar("Response", bound=Message)
@@ -83,6 +86,17 @@ async def greet(host: str, port: int) -> Connection:
     connection = await Connection.open(host, port)
     await connection.call(ApiVersionsRequest(), ApiVersionsResponse, 0, 30)
     return connection
+
+
+async def end_offsets(address: tuple[str, int], partitions: Mapping[str, Sequence[int]]) -> list[int]:
+    """The end offsets of those partitions that the broker serves. `partitions`: their numbers by topic."""
+    asked = [
+        ListOffsetsTopic(name=name, partitions=[ListOffsetsPartition(partition_index=number, timestamp=-1) for number in numbers])
+        for name, numbers in partitions.items()
+    ]
+    with closing(await greet(*address)) as connection:
+        response = await connection.call(ListOffsetsRequest(replica_id=-1, topics=asked), ListOffsetsResponse, 5)
+    return [one.offset for topic in response.topics for one in topic.partitions if not one.error_code]
 
 
 async def find_coordinator(bootstrap: str, group: str) -> tuple[str, int]:

@@ -87,11 +87,12 @@ class System(ABC):
     def wait_healthy(self, seconds: float = START_TIMEOUT_SECONDS, check: Callable[[], None] = lambda: None) -> None:
         """Wait until a client sees all brokers and a controller. `check` raises an error to stop waiting."""
         admin = AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100})
+        start = time.perf_counter()
 
         def healthy() -> bool:
             check()
             try:
-                found = admin.list_topics(timeout=0.5)
+                found = admin.list_topics(timeout=0.5 + (time.perf_counter() - start) / 4)  # thousands of partitions take longer
             except KafkaException:
                 return False
             return len(found.brokers) >= self.nodes and found.controller_id >= 0
