@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.config import NodeConfig, TlsConfig
+from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
 from raft.api import Lane, Network, NetworkHandler
 from wal.entry import Buffer, GroupId
 
@@ -55,6 +56,7 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
     network = config.network
     settings = NetworkConfig(
         listen=f"{config.raft_host}:{config.raft_port}",
+        connections_max=descriptors_for_peers(raise_descriptor_limit()),
         connect_timeout_ms=network.connect_timeout_ms,
         request_timeout_ms=network.request_timeout_ms,
         snapshot_timeout_ms=network.install_snapshot_timeout_s * 1000,

@@ -15,6 +15,7 @@ DESCRIPTORS_MAX = 1 << 20
 """Maximum that is requested, also if the system's limit is "unlimited"."""
 DESCRIPTORS_RESERVED_SHARE = 4
 DESCRIPTORS_RESERVED_MIN = 256
+PEER_CONNECTIONS_MIN, PEER_CONNECTIONS_MAX = 128, 2048
 
 
 def _text(path: Path) -> str:
@@ -70,3 +71,8 @@ def raise_descriptor_limit() -> int:
 def descriptors_for_clients(limit: int) -> int:
     """Descriptors that client connections may use. The rest is reserved for the log, peers and administration."""
     return limit - max(limit // DESCRIPTORS_RESERVED_SHARE, min(DESCRIPTORS_RESERVED_MIN, limit // 2))
+
+
+def descriptors_for_peers(limit: int) -> int:
+    """Descriptors that connections from other brokers may use: a quarter of the reserved ones. As many are needed for connections to them."""
+    return min(max((limit - descriptors_for_clients(limit)) // 4, PEER_CONNECTIONS_MIN), PEER_CONNECTIONS_MAX)

@@ -13,8 +13,6 @@ from raft.api import Lane
 MESSAGE_SIZE_MAX_BYTES = 33 << 20
 """Largest message that grpc accepts. Enough for a single entry of 16 MiB; the driver keeps other messages smaller."""
 
-CONNECTIONS_MAX = 128
-"""Incoming connections; further ones are closed. A node has up to four to each other node."""
 HANDSHAKE_TIMEOUT_MS = 5_000
 IDLE_MS = 300_000
 """A connection without a call is closed after this time."""
@@ -66,6 +64,7 @@ class NetworkConfig:
     """Times in ms, sizes in bytes. `listen`: host:port; port 0 = any free port. Without credentials connections are not encrypted."""
 
     listen: str = "0.0.0.0:9093"
+    connections_max: int = 128  # incoming ones; a broker has up to four to each other broker
     connect_timeout_ms: int = 2000
     request_timeout_ms: int = 10_000
     snapshot_timeout_ms: int = 60_000  # per chunk, and for the final fsync of the receiver
@@ -103,7 +102,7 @@ def server_options(config: NetworkConfig) -> list[tuple[str, Any]]:
     return [
         ("grpc.so_reuseport", 0),
         ("grpc.max_concurrent_streams", 2048),
-        ("grpc.max_allowed_incoming_connections", CONNECTIONS_MAX),
+        ("grpc.max_allowed_incoming_connections", config.connections_max),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_TIMEOUT_MS),
         ("grpc.max_connection_idle_ms", IDLE_MS),
         ("grpc.http2.max_ping_strikes", 0),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.io.machine import BUDGET_BYTES_MIN, cores, descriptors_for_clients, memory_budget_bytes, memory_bytes
+from broker.io.machine import BUDGET_BYTES_MIN, cores, descriptors_for_clients, descriptors_for_peers, memory_budget_bytes, memory_bytes
 
 
 def test_memory_budget_follows_the_container_limit_or_the_configuration(tmp_path: Path) -> None:
@@ -35,6 +35,11 @@ def test_descriptor_limit_is_raised_and_a_part_is_reserved() -> None:
     assert descriptors_for_clients(1024) == 768
     assert descriptors_for_clients(400) == 200
     assert descriptors_for_clients(1 << 20) == 786_432
+
+
+def test_three_machines_with_32_workers_can_connect_to_each_other() -> None:
+    assert descriptors_for_peers(65_536) >= 4 * 3 * 32
+    assert descriptors_for_peers(1024) == 128
 
 
 @pytest.mark.parametrize(

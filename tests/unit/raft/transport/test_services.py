@@ -243,7 +243,7 @@ async def test_incoming_connections_are_limited(make_node: MakeNode, monkeypatch
     monkeypatch.setattr(options, "HANDSHAKE_TIMEOUT_MS", 600_000)
     node = make_node(1)
     await node.network.start()
-    crowd = [await asyncio.open_connection("127.0.0.1", node.network.port) for _ in range(options.CONNECTIONS_MAX + 20)]
+    crowd = [await asyncio.open_connection("127.0.0.1", node.network.port) for _ in range(options.NetworkConfig().connections_max + 20)]
     ends = [asyncio.create_task(read_to_the_end(reader)) for reader, _ in crowd]
     await until(lambda: sum(end.done() for end in ends) == 20)
     for end, (_, writer) in zip(ends, crowd, strict=True):
