@@ -30,8 +30,10 @@ def parse_filter(text: str) -> Matches:
     """A function that says whether a record fulfils all conditions. Raises FilterError."""
     if len(text) > CHARACTERS_MAX:
         raise FilterError(f"the filter has {len(text)} characters, but {CHARACTERS_MAX} are allowed")
+    words = shlex.shlex(_valid(text), posix=True)
+    words.whitespace_split, words.escape, words.commenters = True, "", ""  # backslashes belong to regular expressions
     try:
-        parts = shlex.split(text)
+        parts = list(words)
     except ValueError as error:
         raise FilterError(f"the filter has no end of a quotation: {error}") from error
     if len(parts) > CONDITIONS_MAX:
@@ -54,11 +56,16 @@ def _condition(text: str) -> Matches:
         name = what.removeprefix("header.")
         return lambda record: any(header == name and test(_text(value or b"")) for header, value in record.headers)
     path = _path(what)
-    return lambda record: (field := _field(record.value, path)) is not _MISSING and test(_shown(field))
+    return lambda record: (field := _field(record.value, path)) is not _MISSING and test(_valid(_shown(field)))
 
 
 def _text(data: bytes) -> str:
     return data.decode("utf-8", "replace")
+
+
+def _valid(text: str) -> str:
+    """JSON can contain one half of a character, which RE2 refuses."""
+    return text.encode(errors="replace").decode()
 
 
 def _test(operator: str, wanted: str) -> _Test:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
@@ -21,6 +22,8 @@ from cli.kafka.producer import Producer
 from cli.live.brokers import MECHANISMS, Brokers
 from cli.live.feed import BEGINNING, NOW, Feed, Message, Subscription
 from cli.live.filters import parse_filter
+
+log = logging.getLogger("chronik_server")
 
 TOPICS_MAX, RATE_MAX, OFFSET_MAX = 100, 1_000_000, (1 << 63) - 1
 CLOSE_LATER = 1013
@@ -138,6 +141,8 @@ class Session:
             if isinstance(error, RefusedError) and (error.code in DENIED or (error.code in NOT_FOUND and not started)):
                 self._follows, reason = False, ""
                 self._from_thread(self._send(error_message(str(error), request, error.code in DENIED)))
+        except Exception:
+            log.exception("unexpected error in the live feed")
         finally:
             if reason:
                 self._from_thread(self.close(reason))

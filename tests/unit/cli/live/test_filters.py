@@ -58,3 +58,13 @@ def test_records_without_key_or_json_match_no_condition_on_them() -> None:
 def test_wrong_filters_are_explained(text: str, reason: str) -> None:
     with pytest.raises(FilterError, match=reason):
         parse_filter(text)
+
+
+def test_backslashes_belong_to_the_expression() -> None:
+    matches = parse_filter(r"value~#\d+")
+    assert matches(Record(0, 0, None, b"#123")) and not matches(Record(0, 0, None, b"#d"))
+
+
+def test_half_a_character_does_not_stop_the_search() -> None:
+    assert parse_filter("$.a~x")(Record(0, 0, None, rb'{"a": "x\ud83d"}'))
+    assert not parse_filter("value~x\ud83dy")(Record(0, 0, None, b"z"))
