@@ -11,6 +11,7 @@ import msgspec
 
 PERIOD_S, PERIODS = 600.0, 6
 GROWTH_SHARE = 0.1
+REFUSED_S = 3600.0
 CORES_FULL = 0.9
 """When the workers use this share of all cores, another one does not help."""
 
@@ -91,11 +92,13 @@ class Scaling:
         self._needed = 0
         """Minimum number of workers: the cluster has refused to do without another one."""
         self._direction = self._checks = 0
-        self._quiet_until_s = 0.0
+        self._quiet_until_s = self._needed_until_s = 0.0
 
     def decide(self, now_s: float, loads: Sequence[Load]) -> Decision | None:
         """Call it after each health check, with the load of each worker since the last one."""
         rules, count = self._rules, len(loads)
+        if now_s >= self._needed_until_s:
+            self._needed = 0
         used = sum(load.cpu for load in loads)
         direction = 0
         if reason := self._overload(loads, count):
@@ -125,9 +128,9 @@ class Scaling:
         """Begin the cool-down, also after a change by an operator."""
         self._quiet_until_s, self._checks = now_s + self._rules.pause_s, 0
 
-    def refused(self, workers: int) -> None:
-        """The cluster needs so many workers of this machine. Do not try again to remove one."""
-        self._needed = workers
+    def refused(self, now_s: float, workers: int) -> None:
+        """The cluster needs so many workers of this machine. Do not try to remove one for a while: topics may be deleted by then."""
+        self._needed, self._needed_until_s = workers, now_s + REFUSED_S
 
 
 class Growth:

@@ -193,7 +193,7 @@ class Supervisor:
         except ChangeError as error:
             worker.leaving = drained = False
             if error.code == "too_few_nodes":
-                self._scaling.refused(len(self.workers))
+                self._scaling.refused(self._now(), len(self.workers))
             if error.code != "not_found":  # it has never joined, or was removed earlier
                 raise ChangeError(error.code, f"{worker.name} stays: {error}") from error
         await worker.stop()

@@ -51,11 +51,12 @@ def test_no_worker_is_removed_whose_load_would_be_too_much_for_the_others() -> N
     assert scaling.decide(0, cpu([0.45, 0.45])) is None and scaling.decide(1, cpu([0.2, 0.2])) is not None
 
 
-def test_a_refused_removal_is_not_repeated() -> None:
+def test_a_refused_removal_is_not_repeated_for_an_hour() -> None:
     scaling = Scaling(RULES)
-    scaling.refused(3)
+    scaling.refused(0, 3)
     assert decisions(scaling, [0.1] * 3, range(0, 500, 10)) == []
     assert decisions(scaling, [0.1] * 4, range(500, 540, 10)) != []
+    assert decisions(scaling, [0.1] * 3, range(3600, 3640, 10)) != []
 
 
 @pytest.mark.parametrize(("load", "reason"), [(Load(0.1, response_s=1.2), "response time was 1200 ms"), (Load(0.1, queue=60), "queue length was 60")])
