@@ -7,6 +7,7 @@ deleted (`broker.partition.retention`) and replicates the new log start; each re
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -70,7 +71,7 @@ class Retention:
         self._next_round_ms = self._next_check_ms = 0
         self._checks = False  # whether this round also deletes
         self._round: list[GroupId] = []
-        self._soon: dict[GroupId, None] = {}
+        self._soon: OrderedDict[GroupId, None] = OrderedDict()
         self._proposed: set[GroupId] = set()
         self._counting: dict[str, TopicLogs] = {}
         self.topics: Mapping[str, TopicLogs] = {}
@@ -86,11 +87,12 @@ class Retention:
             self._begin_round(now_ms, partitions)
         left = SEGMENTS_PER_TURN
         while self._soon and left > 0:
-            partition = partitions.get(self._soon.popitem()[0])
+            partition = partitions.get(self._soon.popitem(last=False)[0])
             if partition is not None:
                 segments = partition.segments()
                 self._delete_expired(partition, segments)
                 left -= len(segments)
+        left = SEGMENTS_PER_TURN  # busy partitions must not stop the round
         while self._round and left > 0:
             partition = partitions.get(self._round.pop())
             if partition is not None:

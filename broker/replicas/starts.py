@@ -109,7 +109,8 @@ class Receiver:
         if group not in self.groups:
             raise TemporaryError("this node does not have the replica yet: retry later")  # the leader would wait for its installation forever
         if size > self._state_bytes_max:
-            raise DamageError(f"a state of {size} bytes does not fit into a journal file ({self._state_bytes_max} bytes): use larger journal files")
+            advice = "shorten the topic's retention, so that it forgets old transactions"
+            raise DamageError(f"a state of {size} bytes does not fit into a journal file ({self._state_bytes_max} bytes): {advice}")
         others = sum(writer.size for writer in self.writers)
         if others and others + size > RECEIVING_BYTES_MAX:
             raise TemporaryError(f"{others} bytes of other partitions are being received: retry later")

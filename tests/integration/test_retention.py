@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.integration.support import QUIET, consume, disk_bytes, produce, producer_of, wait_known
@@ -23,6 +23,8 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ProcessC
     settings = {
         "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1",
         "CHRONIK_KAFKA__OFFSETS_TOPIC_SEGMENT_BYTES": str(SEGMENT_BYTES),
+        "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "1",
+        "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_SEGMENT_BYTES": str(SEGMENT_BYTES),
         "CHRONIK_KAFKA__LOG_SEGMENT_DELETE_DELAY_MS": "500",
         "CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "1000",
     }
@@ -122,3 +124,27 @@ def test_offsets_of_groups_stay_small_and_survive(cluster: ProcessCluster) -> No
     wait_until("the offset after a restart", lambda: committed() == commits, 30)
     wait_small(cluster, topic, 4 * SEGMENT_BYTES)
     consumer.close()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+def test_the_state_of_transactions_stays_small_and_survives(cluster: ProcessCluster) -> None:
+    """A transaction stays open while the segment with its beginning is deleted, and its coordinator is killed."""
+    settings = {"bootstrap.servers": cluster.bootstrap, "transaction.timeout.ms": 300_000, "linger.ms": 0, "retry.backoff.ms": 5, **QUIET}
+    slow, busy = (Producer({**settings, "transactional.id": name}) for name in ("slow", "x" * 20_000))
+    for name, producer in (("slow", slow), ("busy", busy)):
+        create(cluster, name)
+        producer.init_transactions(30)
+    slow.begin_transaction()
+    produce(slow, "slow", [b"open"])
+    for _ in range(200):  # three records with the long id each: 12 MB
+        busy.begin_transaction()
+        busy.produce("busy", b"")
+        busy.commit_transaction(30)
+    wait_small(cluster, "__transaction_state", 4 * SEGMENT_BYTES)
+    for node in cluster.nodes.values():
+        node.kill()
+        node.start()
+        cluster.wait_ready()
+    slow.commit_transaction(60)
+    assert consume(cluster, "slow", 1) == [b"open"]

@@ -525,3 +525,18 @@ def test_compaction_that_falls_behind_no_longer_slows_down(monkeypatch: pytest.M
         node.timers.advance(PATIENCE_MS // 2)
         settle(node.store)
     assert [seconds * 1000 / PATIENCE_MS for seconds in allowed] == [1, 0.5, 0, 0, 1]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_the_dirtiest_log_is_first(order: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    dirty, cleaner = filled(), filled()
+    cleaner.clean()
+    for _ in range(40):
+        cleaner.produce((b"a", b"v"))
+    cleaner.roll()
+    cleaner.produce((b"a", b"v"))
+    started: list[object] = []
+    monkeypatch.setattr(Cleaning, "_start", lambda _, partition, *more: started.append(partition))
+    dirty.cleaning.run(0, {b"1": cleaner.partition})
+    dirty.cleaning.run(DAY_MS, dict([(b"1", cleaner.partition), (b"2", dirty.partition)][::order]))
+    assert started == [cleaner.partition, dirty.partition]

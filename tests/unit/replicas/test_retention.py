@@ -133,3 +133,14 @@ def test_a_round_takes_several_turns_and_skips_replicas_that_are_gone(monkeypatc
     retention.run(500, groups)
     retention.run(1_000, groups)
     assert retention.topics["topic"].segments == 4
+
+
+def test_a_busy_partition_does_not_stop_the_retention_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("broker.replicas.retention.SEGMENTS_PER_TURN", 3)
+    busy, idle = World(TopicConfig(segment_bytes=3_000)), World(TopicConfig(segment_bytes=3_000, retention_ms=HOUR))
+    busy.fill(7)
+    idle.fill(7)
+    idle.replica.wall_ms += 2 * HOUR
+    monkeypatch.setattr(World, "partitions", {b"busy": busy.replica.partition, **idle.partitions})
+    idle.retention.check_soon(b"busy")
+    assert idle.run() > 0
