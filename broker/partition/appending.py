@@ -167,8 +167,10 @@ class Appender:
     ) -> None:
         if refusal is None:
             self.append(records, acks, done, verification, prepared=True)
-        else:
-            done(refusal)
+            return
+        if refusal.error is ErrorCode.REQUEST_TIMED_OUT:
+            self._remember_refusal()
+        done(refusal)
 
     def _definite_error(self, error: KafkaError) -> AppendResult:
         # Without a valid lease the producers' state may be old and the error wrong, but producers would treat it as final.

@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 from broker.partition.observer import Observe
 from broker.partition.read_cache import ReadCache
 from broker.partition.verification import Verify
+from broker.records.expansion import ExpansionLimit
 from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from raft.api import Clock
 from wal.entry import GroupId
@@ -40,7 +41,8 @@ class PartitionContext(NamedTuple):
     records reads the disk. `observe` connects internal topics to their coordinators. `verify` asks a transaction's coordinator whether a partition
     belongs to it; None = transactions are refused. `run_on_thread(job, done)` runs long work on a thread and then calls `done(error)` on the loop.
     `check_retention(group_id)`: a segment has begun or settings have changed, so records may have to be deleted. `journal_full`: the disk is full,
-    and there is no room for the records of coordinators either. `apply_bytes_max`: see `raft.api.StateMachine`.
+    and there is no room for the records of coordinators either. `apply_bytes_max`: see `raft.api.StateMachine`. `overfull`: far more bytes wait to
+    be proposed than producers could have sent.
     """
 
     clock: Clock
@@ -57,6 +59,8 @@ class PartitionContext(NamedTuple):
     check_retention: Callable[[GroupId], None] = _ignore_group
     journal_full: Callable[[], bool] = _never
     apply_bytes_max: int = 8 << 20
+    expansion: ExpansionLimit | None = None
+    overfull: Callable[[], bool] = _never
 
 
 class Watermarks:

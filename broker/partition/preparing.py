@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult, RecordProblem
@@ -17,6 +18,7 @@ from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER
 from broker.records.builder import recompress
 from broker.records.compression import CompressionError, TooLargeError, decompress
 from broker.records.keys import find_null_keys
+from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
 
@@ -34,17 +36,20 @@ Then = Callable[[memoryview, AppendResult | None], None]
 class Preparation:
     """The work for one request. `run` may be called on any thread."""
 
-    __slots__ = ("_config", "_max_batch_bytes", "_place", "records", "refusal", "size", "then")
+    __slots__ = ("_config", "_expand", "_max_batch_bytes", "_place", "records", "refusal", "size", "then")
 
-    def __init__(self, records: memoryview, config: TopicConfig, place: str, max_batch_bytes: int, then: Then) -> None:
-        """`place`: topic and partition, for messages. `max_batch_bytes`: limit of a decompressed batch."""
+    def __init__(self, records: memoryview, config: TopicConfig, place: str, context: PartitionContext, then: Then) -> None:
+        """`place`: topic and partition, for messages."""
         self.records = records
         self.size = len(records)
         self.refusal: AppendResult | None = None
         self.then = then
         self._config = config
         self._place = place
-        self._max_batch_bytes = max_batch_bytes
+        self._max_batch_bytes = context.max_decompressed_bytes
+        self._expand: Callable[[int, Buffer, int], Buffer] = decompress
+        if context.expansion is not None:
+            self._expand = partial(context.expansion.decompress, context.clock.now_ms())
 
     @property
     def small(self) -> bool:
@@ -77,7 +82,7 @@ class Preparation:
         codec = config.compression_codec
         if codec >= 0 and any(batch.codec != codec for batch in batches):
             most = DECOMPRESSED_BYTES_MAX if codec else MAX_ENTRY_BYTES
-            self.records, _ = recompress(self.records, batches, codec, self._max_batch_bytes, most, config.compression_level)
+            self.records, _ = recompress(self.records, batches, codec, self._max_batch_bytes, most, config.compression_level, self._expand)
 
     def _without_key(self, batches: Sequence[BatchInfo]) -> list[RecordProblem]:
         text = f"Compacted topic cannot accept message without key in topic partition {self._place}"
@@ -86,7 +91,7 @@ class Preparation:
         left = DECOMPRESSED_BYTES_MAX
         for batch in batches:
             start = batch.position + HEADER_BYTES
-            plain = decompress(batch.codec, self.records[start : batch.position + batch.size], min(left, self._max_batch_bytes))
+            plain = self._expand(batch.codec, self.records[start : batch.position + batch.size], min(left, self._max_batch_bytes))
             left -= len(plain)
             places = find_null_keys(bytes(plain), batch.record_count, PROBLEMS_MAX - len(problems))
             problems += [RecordProblem(before + place, text) for place in places]
@@ -111,7 +116,7 @@ class Preparer:
 
     def enter(self, records: memoryview, config: TopicConfig, then: Then) -> None:
         """Call `then` when the records are ready or refused. This happens at once if the work is small and no request is waiting."""
-        one = Preparation(records, config, self._place, self._context.max_decompressed_bytes, then)
+        one = Preparation(records, config, self._place, self._context, then)
         if not self.waiting and one.small:
             one.run()
             then(one.records, one.refusal)
@@ -126,6 +131,8 @@ class Preparer:
         if error is not None:
             log.error("%s: the records of a produce request could not be checked", self._place, exc_info=error)
             one.refusal = AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR, message="the broker could not check the records; see its log")
+        elif len(one.records) > one.size and self._context.overfull():
+            one.refusal = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="too many decompressed records are waiting; nothing was appended")
         try:
             one.then(one.records, one.refusal)
         finally:

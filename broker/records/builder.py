@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import crc32c
 
@@ -72,7 +72,13 @@ def seal(batch: bytearray) -> None:
 
 
 def recompress(
-    records: memoryview, batches: Sequence[BatchInfo], codec: int, max_bytes: int, max_total_bytes: int, level: int | None = None
+    records: memoryview,
+    batches: Sequence[BatchInfo],
+    codec: int,
+    max_bytes: int,
+    max_total_bytes: int,
+    level: int | None = None,
+    expand: Callable[[int, Buffer, int], Buffer] = decompress,
 ) -> tuple[memoryview, list[BatchInfo]]:
     """Compress batches with another codec, for compression.type other than producer. Records are not parsed.
 
@@ -88,7 +94,7 @@ def recompress(
         if info.codec == codec:
             output += batch
         else:
-            plain = decompress(info.codec, batch[HEADER_BYTES:], min(left, max_bytes))
+            plain = expand(info.codec, batch[HEADER_BYTES:], min(left, max_bytes))
             left -= len(plain)
             body: Buffer = compress(codec, plain, level)
             fields = list(HEADER.unpack_from(batch))

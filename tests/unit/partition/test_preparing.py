@@ -12,8 +12,10 @@ from broker.partition import preparing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.preparing import Preparer
+from broker.records import expansion
 from broker.records.builder import build_batch
 from broker.records.reader import Record
+from tests.clock import ManualClock
 from tests.unit.partition.fakes import Replica, batch
 
 NOW = 1_700_000_000_000
@@ -93,10 +95,10 @@ def aside() -> Aside:
     return Aside()
 
 
-def with_thread(aside: Aside, config: TopicConfig) -> Replica:
+def with_thread(aside: Aside, config: TopicConfig, **more: Any) -> Replica:
     replica = Replica(config)
     appender = replica.partition._appender
-    context: PartitionContext = replica.partition._context._replace(run_on_thread=aside.take)
+    context: PartitionContext = replica.partition._context._replace(run_on_thread=aside.take, **more)
     appender._preparer = Preparer(context, "topic-0")
     replica.lead()
     return replica
@@ -139,3 +141,29 @@ def test_unexpected_error_fails_only_its_request(aside: Aside) -> None:
     replica.collect()
     replica.commit()
     assert [one.error for (one,) in answers] == [ErrorCode.UNKNOWN_SERVER_ERROR, ErrorCode.NONE]
+
+
+def outcome(aside: Aside, replica: Replica, records: bytearray) -> ErrorCode:
+    answers = replica.append(records)
+    aside.work()
+    replica.collect()
+    replica.commit()
+    return answers[0].error
+
+
+@pytest.mark.parametrize("config", [TopicConfig(compacted=True), TopicConfig(compression_codec=1)])
+def test_all_partitions_share_a_limit_for_highly_compressed_batches(aside: Aside, config: TopicConfig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(expansion, "SAVED_BYTES_MAX", 500_000)
+    limit, clock, bomb = expansion.ExpansionLimit(), ManualClock(), keyed(b"a", codec=4, size=900_000)
+    first, second = (with_thread(aside, config, expansion=limit, clock=clock) for _ in range(2))
+    assert outcome(aside, first, bomb) is ErrorCode.NONE
+    assert outcome(aside, second, bomb) is ErrorCode.REQUEST_TIMED_OUT
+    assert outcome(aside, second, keyed(b"a", codec=4, size=1000)) is ErrorCode.NONE
+    clock.advance(100)
+    assert outcome(aside, second, bomb) is ErrorCode.NONE
+
+
+def test_batches_do_not_grow_while_too_much_is_pending(aside: Aside) -> None:
+    replica = with_thread(aside, TopicConfig(compression_codec=0), overfull=lambda: True)
+    assert outcome(aside, replica, keyed(b"a", codec=4, size=20_000)) is ErrorCode.REQUEST_TIMED_OUT
+    assert outcome(aside, replica, keyed(b"a", size=20_000)) is ErrorCode.NONE
