@@ -104,7 +104,7 @@ class Reassignments:
         if not view.changing and not view.learners and view.voters == assigned:
             if partition.original or partition.leaving:
                 self._busy.add(group.group_id)
-                self._tasks.spawn(self._settle(group.group_id, topic, partition))
+                self._tasks.spawn(self._settle(group.group_id, topic, partition), essential=True)
             else:
                 self._settled[group.group_id] = now
             return
@@ -152,10 +152,10 @@ class Reassignments:
             leader, _ = replicas.leaders.leader_of(group_id)
             if leader not in (-1, replicas.node):
                 self._busy.add(group_id)
-                self._tasks.spawn(self._ask_and_delete(group_id, replica, leader))
+                self._tasks.spawn(self._ask_and_delete(group_id, replica, leader), essential=True)
         elif not replicas.store.is_removing(group_id):
             self._busy.add(group_id)
-            self._tasks.spawn(self._confirm(group_id))
+            self._tasks.spawn(self._confirm(group_id), essential=True)
 
     async def _ask_and_delete(self, group_id: GroupId, replica: int, leader: int) -> None:
         try:

@@ -132,7 +132,7 @@ class Repair:
             if group.log.quarantined and group_id not in self._busy and now_ms >= self._next_ms.get(group_id, 0):
                 self._next_ms[group_id] = now_ms + RETRY_MS
                 self._busy.add(group_id)
-                self._tasks.spawn(self._refill(group))
+                self._tasks.spawn(self._refill(group), essential=True)
 
     async def _refill(self, group: RaftGroup) -> None:
         try:
