@@ -7,13 +7,13 @@ request; TxnOffsetCommit adds the partition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.coordinator.transactions.machine import Answer
 from broker.errors import ErrorCode
-from broker.handlers.routes import Reply, callback_route, limited
+from broker.handlers.routes import callback_route, limited
 from broker.handlers.services import Services
 from broker.handlers.transactions import fenced_code
 from broker.network.request import Request, Route
@@ -53,7 +53,7 @@ async def _create_topic_and_handle(services: Services, request: Request, body: A
     request.reply((await answered).encode(request.api_version))
 
 
-def handle(services: Services, request: Request, body: AddOffsetsToTxnRequest, reply: Reply) -> None:
+def handle(services: Services, request: Request, body: AddOffsetsToTxnRequest, reply: Callable[[Message], None]) -> None:
     def done(answer: Answer) -> None:
         reply(AddOffsetsToTxnResponse(error_code=fenced_code(answer.error, request.api_version)))
 

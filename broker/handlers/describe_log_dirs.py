@@ -6,7 +6,10 @@ partitions without a replica here are left out.
 
 from __future__ import annotations
 
+from functools import partial
+
 from broker.errors import ErrorCode
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -26,7 +29,11 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, DescribeLogDirsRequest, handle, on_error, error_body)
 
 
-def handle(services: Services, request: Request, body: DescribeLogDirsRequest) -> DescribeLogDirsResponse:
+def handle(services: Services, request: Request, body: DescribeLogDirsRequest) -> Build:
+    return partial(_build, services, body)
+
+
+def _build(services: Services, body: DescribeLogDirsRequest) -> Steps[DescribeLogDirsResponse]:
     administration = services.broker.administration
     wanted: dict[str, set[int]] | None = None
     if body.topics is not None:
@@ -35,6 +42,7 @@ def handle(services: Services, request: Request, body: DescribeLogDirsRequest) -
             wanted.setdefault(asked.topic, set()).update(asked.partitions)
     topics: dict[str, DescribeLogDirsTopic] = {}
     for replica in administration.replica_sizes():
+        yield 1
         if wanted is not None and replica.partition not in wanted.get(replica.topic, ()):
             continue
         topic = topics.get(replica.topic)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from broker.errors import ErrorCode
+from broker.handlers.long_responses import Build, Steps, in_steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -22,36 +25,39 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, DescribeProducersRequest, handle, on_error)
 
 
-def handle(services: Services, request: Request, body: DescribeProducersRequest) -> DescribeProducersResponse:
-    return DescribeProducersResponse(
-        topics=[
-            TopicResponse(name=topic.name, partitions=[_describe(services, topic.name, index) for index in topic.partition_indexes])
-            for topic in body.topics
-        ]
-    )
+def handle(services: Services, request: Request, body: DescribeProducersRequest) -> Build:
+    return partial(_build, services, body)
 
 
-def _describe(services: Services, topic: str, index: int) -> PartitionResponse:
+def _build(services: Services, body: DescribeProducersRequest) -> Steps[DescribeProducersResponse]:
+    topics = []
+    for topic in body.topics:
+        topics.append(TopicResponse(name=topic.name))
+        for index in topic.partition_indexes:
+            topics[-1].partitions.append((yield from _describe(services, topic.name, index)))
+    return DescribeProducersResponse(topics=topics)
+
+
+def _describe(services: Services, topic: str, index: int) -> Steps[PartitionResponse]:
     partition = services.broker.partitions.get(topic, index)
     if partition is None:
         return PartitionResponse(partition_index=index, error_code=services.not_here(topic, index)[0])
     found = partition.describe_producers()
     if isinstance(found, ErrorCode):
         return PartitionResponse(partition_index=index, error_code=found)
-    return PartitionResponse(
-        partition_index=index,
-        active_producers=[
-            ProducerState(
-                producer_id=producer.producer_id,
-                producer_epoch=producer.epoch,
-                last_sequence=producer.last_sequence,
-                last_timestamp=producer.last_timestamp,
-                coordinator_epoch=producer.coordinator_epoch,
-                current_txn_start_offset=producer.first_offset,
-            )
-            for producer in found
-        ],
+    yield len(found)
+    producers = yield from in_steps(
+        ProducerState(
+            producer_id=producer.producer_id,
+            producer_epoch=producer.epoch,
+            last_sequence=producer.last_sequence,
+            last_timestamp=producer.last_timestamp,
+            coordinator_epoch=producer.coordinator_epoch,
+            current_txn_start_offset=producer.first_offset,
+        )
+        for producer in found
     )
+    return PartitionResponse(partition_index=index, active_producers=producers)
 
 
 def on_error(body: DescribeProducersRequest, code: int, message: str) -> DescribeProducersResponse:

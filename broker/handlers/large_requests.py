@@ -9,14 +9,14 @@ elements. Produce and Fetch decode their requests by themselves.
 from __future__ import annotations
 
 import asyncio
-import gc
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar
 
+from broker.handlers.codec_thread import INLINE_BYTES, CodecThread, discard, encode_and_discard
 from broker.handlers.describe_topic_partitions import first_page
-from broker.handlers.turns import RankedLock
+from broker.handlers.turns import turn_of
 from broker.memory import MemoryBudget
 from broker.network.dispatcher import Dispatcher
 from broker.network.request import Handler, Request, Route
@@ -54,12 +54,10 @@ from wal.entry import Buffer
 
 LARGE_BYTES = 2 * 1024
 """Requests above this size are split. One of this size takes some milliseconds."""
-INLINE_BYTES = 8 * 1024
-"""Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""
 WHOLE_BYTES = 64 * 1024
 """Requests that cannot be split may have any number of elements up to this size. Their handlers do less for each element."""
-URGENT_KEYS = (11, 14, 24)
-"""JoinGroup, SyncGroup and AddPartitionsToTxn do not wait for the thread up to WHOLE_BYTES: their sessions and transactions would time out."""
+URGENT_BYTES = {11: WHOLE_BYTES, 14: WHOLE_BYTES, 24: 16 * 1024}
+"""JoinGroup, SyncGroup and AddPartitionsToTxn do not wait for the thread up to these sizes: their sessions and transactions would time out."""
 LOGIN_KEYS = (17, 36)
 """These have no lists."""
 ELEMENTS = 25
@@ -68,22 +66,15 @@ PART_BYTES = 8 * 1024
 """Parts of ELEMENTS that are larger than this get fewer. Long names take time, too: the hash of a group's name with 32 KB takes a millisecond."""
 TOGETHER_MAX = 5_000
 """Elements that a handler gets at once: the settings of one resource, the partitions of one transaction, the members of one group."""
-DECODED_FACTOR = 50
-SWITCH_SECONDS = 0.00005
-"""Python's default is 5 ms. The event loop would wait for this long after each of its system calls."""
-DECODING_NS_PER_BYTE = 200
-THREAD_REST_FACTOR = 9
-"""After each computation, no further large request begins for this multiple of its time. The thread and the event loop share one interpreter."""
-REST_NS_MAX = 1_000_000_000
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
 """Size limit of requests that are split. ListOffsets for 100,000 partitions has 1.6 MB."""
 PARTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX
 """Size limit of all parts. Each one repeats the names that its elements have in common, such as that of the group."""
-RESPONSE_BYTES_MAX = 32 * 1024 * 1024
+RESPONSE_BYTES_MAX, RESPONSE_ELEMENTS_MAX = 32 * 1024 * 1024, 750_000
+RESPONSE_TOO_LARGE = "the response takes too much memory; request less at a time"
 
 
 Part = TypeVar("Part", bound=Structure)
-Result = TypeVar("Result")
 
 
 class Shape(NamedTuple):
@@ -196,6 +187,8 @@ SHAPES: dict[int, Sequence[tuple[int, Shape]]] = {
     ),
 }
 """API key -> (first version, shape), newest version first."""
+EXPANDING = {9: (("groups",), 1), 15: (("groups",), 1), 32: (_RESOURCES, 10), 61: (_INDEXES, 1), 65: (("transactional_ids",), 1)}
+"""API key -> lists in which a name of two bytes can ask for megabytes, and how many of their elements a part has. Small requests are split, too."""
 PAGES: dict[int, Callable[[Any], Message]] = {75: first_page}
 """API key -> function that reduces a decoded request to what its response can contain."""
 
@@ -203,27 +196,25 @@ PAGES: dict[int, Callable[[Any], Message]] = {75: first_page}
 class LargeRequests:
     """Wraps the handlers of all APIs that are decoded by generated classes. Use: `large.wrap(route)`."""
 
-    def __init__(self, dispatcher: Dispatcher, budget: MemoryBudget) -> None:
+    def __init__(self, dispatcher: Dispatcher, budget: MemoryBudget, thread: CodecThread) -> None:
         self._dispatcher = dispatcher
         self._budget = budget
-        self._memory = budget.account("large requests")
-        self._computing = asyncio.Lock()
-        self._beginning = RankedLock()
-        self._rest_until_ns = 0
+        self._thread = thread
+        self._memory = thread.memory
 
     def wrap(self, route: Route) -> None:
         """Replace `route.handle`, unless the route decodes its requests by itself."""
         handle, shapes = route.handle, SHAPES.get(route.key, ())
         if route.key in LOGIN_KEYS or not (shapes or route.request_type):
             return
-        if shapes and route.key not in URGENT_KEYS:
+        if shapes and route.key not in URGENT_BYTES:
             route.request_bytes_max = REQUEST_BYTES_MAX
-        whole_bytes = WHOLE_BYTES if route.key in URGENT_KEYS else INLINE_BYTES
+        whole_bytes = URGENT_BYTES.get(route.key, INLINE_BYTES)
         limit_bytes = LARGE_BYTES * shapes[0][1].elements // ELEMENTS if shapes else whole_bytes
 
         def run(request: Request) -> Coroutine[Any, Any, None] | None:
             size = request.size - request.position
-            if size <= limit_bytes:
+            if size <= limit_bytes and (route.key not in EXPANDING or _names_few(request, shapes[0][1])):
                 return handle(request)
             shape = next((shape for first, shape in shapes if request.api_version >= first), None)
             if shape is None and size <= whole_bytes:
@@ -233,18 +224,9 @@ class LargeRequests:
 
         route.handle = run
 
-    async def _decode(self, request: Request, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Return `work(request, *arguments)`. Large requests wait for each other; small ones of modest connections are first."""
-        if request.size <= INLINE_BYTES:
-            return work(request, *arguments)
-        share = request.connection.administrative
-        async with self._beginning.hold(share.turns.start_of(share) + DECODING_NS_PER_BYTE * request.size):
-            await asyncio.sleep(max(self._rest_until_ns - request.route.now_ns(), 0) * 1e-9)
-            return await self._compute(request, request.size, work, request, *arguments)
-
     async def _as_whole(self, request: Request, handle: Handler) -> None:
         """The handler gets the request right after the thread: a decoded one takes too much memory to wait."""
-        decoded = await self._decode(request, _decode_whole)
+        decoded = await self._thread.decode(request, _decode_whole)
         if request.done:
             return  # the client has disconnected
         part = _part_of(request, request.buffer)
@@ -257,11 +239,11 @@ class LargeRequests:
             request.reply(response)
 
     async def _in_parts(self, request: Request, shape: Shape, handle: Handler) -> None:
-        parts = await self._decode(request, _split, shape)
+        parts = await self._thread.decode(request, _split, shape)
         with self._counted(parts), self._counted([]) as responses:
             size = 0
             for body in parts:
-                await _turn_of(request)
+                await turn_of(request)
                 if request.done:
                     return  # the client has disconnected
                 response = await self._handle_part(_part_of(request, body, continues=bool(responses)), handle)
@@ -270,49 +252,22 @@ class LargeRequests:
                     return
                 responses.append(response)
                 size += len(response)
-                self._memory.add(len(response))
-                if size > RESPONSE_BYTES_MAX or self._budget.nearly_used_up:
-                    raise ProtocolError("the response takes too much memory; request less at a time")
+                self._memory.add(sys.getsizeof(response))
+                if size > RESPONSE_BYTES_MAX or (size > INLINE_BYTES and self._budget.nearly_used_up):
+                    raise ProtocolError(RESPONSE_TOO_LARGE)
             if len(responses) == 1:
                 request.reply(responses[0])
             elif responses:
-                request.reply(await self._compute(request, size, _join, responses, shape, request.api_version))
+                request.reply(await self._thread.compute(request, size, _join, responses, shape, request.api_version))
 
     @contextmanager
     def _counted(self, messages: list[bytes]) -> Iterator[list[bytes]]:
         """Count the memory of `messages` until the end of the block. What is appended to the list must be added by the caller."""
-        self._memory.add(sum(map(len, messages)))
+        self._memory.add(sum(map(sys.getsizeof, messages)))
         try:
             yield messages
         finally:
-            self._memory.add(-sum(map(len, messages)))
-
-    async def _compute(self, request: Request, size: int, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Run `work`, which decodes messages of `size` bytes; large ones on a thread, one at a time, because they take up to 50 times their size.
-
-        The thread and the event loop compete for the interpreter, so they change places more often. Hundreds of thousands of new objects would
-        trigger full garbage collections, which stop all threads.
-        """
-        if size <= INLINE_BYTES:
-            return work(*arguments)
-        held = DECODED_FACTOR * min(size, REQUEST_BYTES_MAX)
-        async with self._computing:
-            start_ns = request.route.now_ns()
-            collects, interval = gc.isenabled(), sys.getswitchinterval()
-            self._memory.add(held)
-            gc.disable()
-            sys.setswitchinterval(SWITCH_SECONDS)
-            try:
-                return await asyncio.get_running_loop().run_in_executor(None, work, *arguments)
-            finally:
-                sys.setswitchinterval(interval)
-                if collects:
-                    gc.enable()
-                self._memory.add(-held)
-                end_ns = request.route.now_ns()
-                share = request.connection.administrative
-                share.turns.charge(share, end_ns - start_ns, end_ns)
-                self._rest_until_ns = end_ns + min(THREAD_REST_FACTOR * (end_ns - start_ns), REST_NS_MAX)
+            self._memory.add(-sum(map(sys.getsizeof, messages)))
 
     async def _handle_part(self, part: Request, handle: Handler) -> bytes | None:
         """Return the body of the handler's response. None if it closes the connection."""
@@ -337,18 +292,14 @@ def _part_of(request: Request, body: Buffer, continues: bool = False) -> Request
     return part
 
 
-async def _turn_of(request: Request) -> None:
-    """Wait until the connection is the next. One part of all large requests begins in a turn of the event loop."""
-    turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    share = request.connection.administrative
-
-    def begin() -> None:
-        share.turns.end()
-        if not turn.done():
-            turn.set_result(None)
-
-    share.turns.wait(share, begin)
-    await turn
+def _names_few(request: Request, shape: Shape) -> bool:
+    """Whether a small request of EXPANDING is a single part. Then its handler gets it decoded."""
+    lists, elements = EXPANDING[request.route.key]
+    body, _ = shape.request.decode(request.buffer, request.position, request.api_version)
+    if _count(body, lists) > elements:
+        return False
+    request.decoded = body
+    return True
 
 
 def _decode_whole(request: Request) -> Message | None:
@@ -360,7 +311,7 @@ def _decode_whole(request: Request) -> Message | None:
     body, _ = request_type.decode(buffer, request.position, request.api_version)
     if request.route.key in PAGES:
         body = PAGES[request.route.key](body)
-    if request.size > WHOLE_BYTES:
+    if request.size > URGENT_BYTES.get(request.route.key, WHOLE_BYTES):
         _check_elements(body)
     return body
 
@@ -368,6 +319,7 @@ def _decode_whole(request: Request) -> Message | None:
 def _check_elements(body: Message) -> None:
     count = elements_of(body)
     if count > TOGETHER_MAX:
+        discard(body)
         raise ProtocolError(f"{count} elements belong together, at most {TOGETHER_MAX} are allowed; send several smaller requests")
 
 
@@ -377,16 +329,18 @@ def _split(request: Request, shape: Shape) -> list[bytes]:
     if request.done:
         return []
     body, _ = shape.request.decode(buffer, request.position, request.api_version)
-    parts = encode_parts(body, shape, request.api_version)
-    _discard(body)
-    return parts
+    try:
+        return encode_parts(body, shape, request.api_version)
+    finally:
+        discard(body)
 
 
 def encode_parts(body: Message, shape: Shape, version: int) -> list[bytes]:
     """Split `body` into requests that a handler processes in some milliseconds each."""
     parts: list[bytes] = []
     size = 0
-    for part in split(body, shape.request_lists, shape.elements):
+    sections = split(body, *EXPANDING[body.api_key]) if body.api_key in EXPANDING else (body,)
+    for part in (part for section in sections for part in split(section, shape.request_lists, shape.elements)):
         _check_elements(part)
         encoded = [part.encode(version)]
         excess = len(encoded[0]) * ELEMENTS // (PART_BYTES * shape.elements)
@@ -394,32 +348,24 @@ def encode_parts(body: Message, shape: Shape, version: int) -> list[bytes]:
             fewer = max(_count(part, shape.request_lists) // (excess + 1), 1)
             encoded = [smaller.encode(version) for smaller in split(part, shape.request_lists, fewer)]
         parts += encoded
-        size += sum(map(len, encoded))
+        size += sum(map(sys.getsizeof, encoded))
         if len(parts) > 1 and size > PARTS_BYTES_MAX:
-            raise ProtocolError("a long name would be repeated in each part of the request; send several smaller requests")
+            raise ProtocolError("the request has too many parts, or a long name would be repeated in each of them; send several smaller requests")
     return parts
 
 
 def _join(responses: list[bytes], shape: Shape, version: int) -> bytes:
     """Merge encoded responses. Runs on a thread."""
     merged, _ = shape.response.decode(responses[0], 0, version)
+    count = elements_of(merged)
     for response in responses[1:]:
-        merge(merged, shape.response.decode(response, 0, version)[0], shape.response_lists)
-    encoded = merged.encode(version)
-    _discard(merged)
-    return encoded
-
-
-def _discard(structure: Structure) -> None:
-    """Empty large lists in steps. Freeing hundreds of thousands of objects at once would stop all threads."""
-    for name in type(structure).__slots__:
-        items = getattr(structure, name)
-        if isinstance(items, list):
-            for item in items if len(items) < ELEMENTS else ():
-                if isinstance(item, Structure):
-                    _discard(item)
-            while items:
-                del items[-ELEMENTS:]
+        more, _ = shape.response.decode(response, 0, version)
+        count += elements_of(more)
+        if count > RESPONSE_ELEMENTS_MAX:
+            discard(merged)
+            raise ProtocolError(RESPONSE_TOO_LARGE)
+        merge(merged, more, shape.response_lists)
+    return encode_and_discard(merged, version)
 
 
 def elements_of(structure: Structure) -> int:

@@ -5,9 +5,10 @@ v3 flexible · v4 filter by state (KIP-518) · v5 by type (KIP-848).
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -17,15 +18,17 @@ from broker.security.acls import Operation, Resource
 KEY = 16
 VERSIONS = (0, 5)
 CLASSIC = "classic"
-GROUPS_PER_TURN = 1_000
-"""After so many groups, those of the next coordinator follow in the next turn of the event loop."""
 
 
 def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, ListGroupsRequest, handle, on_error)
 
 
-async def handle(services: Services, request: Request, body: ListGroupsRequest) -> ListGroupsResponse:
+def handle(services: Services, request: Request, body: ListGroupsRequest) -> Build:
+    return partial(_build, services, request, body)
+
+
+def _build(services: Services, request: Request, body: ListGroupsRequest) -> Steps[ListGroupsResponse]:
     rights = services.authorizer.rights(request.connection)
     if rights is not None and rights.may(Operation.DESCRIBE, Resource.CLUSTER):
         rights = None  # all groups are listed
@@ -33,18 +36,14 @@ async def handle(services: Services, request: Request, body: ListGroupsRequest) 
     types = {name.lower() for name in body.types_filter}
     found: list[ListedGroup] = []
     error = ErrorCode.NONE
-    looked_at = 0
     for machine in services.broker.coordination.groups.leading():
-        if looked_at >= GROUPS_PER_TURN:
-            looked_at = 0
-            await asyncio.sleep(0)
         try:
             groups = machine.list_groups()
         except KafkaError as refused:
             if refused.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
                 error = refused.code  # the groups of the other coordinators are returned nevertheless
             continue
-        looked_at += len(groups)
+        yield len(groups)
         found += [
             ListedGroup(group_id=group.group_id, protocol_type=group.protocol_type, group_state=group.state, group_type=CLASSIC)
             for group in groups

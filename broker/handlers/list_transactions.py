@@ -6,12 +6,13 @@ Long lists are searched in several turns of the event loop.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from broker.coordinator.transactions.state import IDLE, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.long_responses import ELEMENTS_PER_TURN, Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -33,7 +34,11 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, ListTransactionsRequest, handle, on_error)
 
 
-async def handle(services: Services, request: Request, body: ListTransactionsRequest) -> ListTransactionsResponse:
+def handle(services: Services, request: Request, body: ListTransactionsRequest) -> Build:
+    return partial(_build, services, request, body)
+
+
+def _build(services: Services, request: Request, body: ListTransactionsRequest) -> Steps[ListTransactionsResponse]:
     states = {_BY_TEXT[text] for text in body.state_filters if text in _BY_TEXT}
     producer_ids = frozenset(body.producer_id_filters)  # up to 8,000
     matches = _matcher(body.transactional_id_pattern) if body.transactional_id_pattern else None
@@ -51,12 +56,11 @@ async def handle(services: Services, request: Request, body: ListTransactionsReq
         )
 
     listed: list[TransactionState] = []
-    for looked_at, transaction in enumerate(services.broker.transactions.list_transactions(), 1):
+    for transaction in services.broker.transactions.list_transactions():
+        yield ELEMENTS_PER_TURN // IDS_PER_TURN
         if wanted(transaction):
             name, producer_id = transaction.transactional_id, transaction.producer_id
             listed.append(TransactionState(transactional_id=name, producer_id=producer_id, transaction_state=transaction.state.text))
-        if looked_at % IDS_PER_TURN == 0:
-            await asyncio.sleep(0)
     unknown = [text for text in body.state_filters if text not in _BY_TEXT]
     return ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed)
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
+from broker.handlers.long_responses import Steps, advance
 from broker.handlers.permissions import allowed_operations, cluster_operations
 from broker.handlers.services import ZERO_ID, Services
 from broker.metadata.image import TopicImage
@@ -38,6 +39,8 @@ CACHE_ENTRIES_MAX = 256
 CACHE_REQUEST_BYTES_MAX = 4096
 CACHE_BYTES_MAX = 16 * 1024 * 1024
 
+CacheKey = tuple[int, str, int, Rights | None, bytes]
+
 
 def route(services: Services) -> Route:
     return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, MetadataHandler(services).handle)
@@ -55,19 +58,14 @@ class MetadataHandler:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._state: tuple[int, int, int] = (-1, -1, -1)
-        self._cache: dict[tuple[int, str, int, Rights | None, bytes], bytes] = {}
+        self._cache: dict[CacheKey, bytes] = {}
         self._cache_bytes = 0
 
     def handle(self, request: Request) -> Coroutine[Any, Any, None] | None:
-        broker = self._services.broker
-        state = (broker.image.version, broker.leaders.version, broker.controller.controller_id)
-        if state != self._state:
-            self._state = state
-            self._clear()
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
         key = (request.api_version, connection.local_host, connection.local_port, rights, bytes(request.buffer[request.position :]))
-        answer = self._cache.get(key)
+        answer = self._cached(key)
         if answer is not None:
             request.reply(answer)
             return None
@@ -77,17 +75,50 @@ class MetadataHandler:
         missing = [name for name in missing if name not in errors]
         if missing:
             return self._create_and_answer(request, body, missing, errors)
-        silent = without_news(broker, self._chosen(request.api_version, body))
+        silent = without_news(self._services.broker, self._chosen(request.api_version, body))
         if silent:
             return self._wait_and_answer(request, body, silent, errors)
-        answer = self._respond(request, body, errors).encode(request.api_version)
+        response = advance(self._respond(request, body, errors))
+        if response is None:
+            return self._answer_long(request, body, errors, key)
+        answer = response.encode(request.api_version)
+        self._remember(request, key, answer)
+        request.reply(answer)
+        return None
+
+    async def _answer(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> None:
+        response = advance(self._respond(request, body, errors))
+        if response is None:
+            await self._answer_long(request, body, errors, None)
+        else:
+            request.respond(response)
+
+    async def _answer_long(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode], key: CacheKey | None) -> None:
+        """Many clients ask at the same moment. Those that have waited get the response to the first one."""
+        responses = self._services.long_responses
+        async with responses.alone(request):
+            answer = None if key is None else self._cached(key)
+            if answer is None:
+                state = self._state
+                answer = await responses.encode(request, self._respond(request, body, errors))
+                if answer and key is not None and state == self._state:
+                    self._remember(request, key, answer)
+        request.reply(answer)
+
+    def _cached(self, key: CacheKey) -> bytes | None:
+        broker = self._services.broker
+        state = (broker.image.version, broker.leaders.version, broker.controller.controller_id)
+        if state != self._state:
+            self._state = state
+            self._clear()
+        return self._cache.get(key)
+
+    def _remember(self, request: Request, key: CacheKey, answer: bytes) -> None:
         if len(key[-1]) <= CACHE_REQUEST_BYTES_MAX and not request.continues:
             if len(self._cache) >= CACHE_ENTRIES_MAX or self._cache_bytes + len(answer) > CACHE_BYTES_MAX:
                 self._clear()
             self._cache[key] = answer
             self._cache_bytes += len(answer)
-        request.reply(answer)
-        return None
 
     def _clear(self) -> None:
         self._cache.clear()
@@ -120,12 +151,12 @@ class MetadataHandler:
         """The topics in the response."""
         if _asks_for_all(version, body):
             return (topic for topic in self._services.broker.image.topics.values() if topic.name != META_TOPIC)
-        asked = (self._services.topic(one.topic_id if one.name is None else one.name) for one in body.topics or ())
+        asked = (self._services.topic(one.topic_id if one.name is None else one.name) for one in _distinct(body.topics or ()))
         return (topic for topic in asked if topic is not None)
 
     async def _wait_and_answer(self, request: Request, body: MetadataRequest, silent: Sequence[GroupId], errors: dict[str, ErrorCode]) -> None:
         await wait_for_news(self._services.broker, silent)
-        request.reply(self._respond(request, body, errors).encode(request.api_version))
+        await self._answer(request, body, errors)
 
     async def _create_and_answer(self, request: Request, body: MetadataRequest, names: list[str], denied: dict[str, ErrorCode]) -> None:
         """Create topics. Those without leaders yet are returned with an error, as in Kafka, so that clients retry."""
@@ -144,23 +175,26 @@ class MetadataHandler:
         # Temporary errors all become LEADER_NOT_AVAILABLE, which every client retries.
         lasting = (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.INVALID_PARTITIONS, ErrorCode.POLICY_VIOLATION)
         shown = {name: error if error in lasting else ErrorCode.LEADER_NOT_AVAILABLE for name, error in errors.items() if name not in led}
-        request.reply(self._respond(request, body, shown | denied).encode(request.api_version))
+        await self._answer(request, body, shown | denied)
 
-    def _respond(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> MetadataResponse:
+    def _respond(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> Steps[MetadataResponse]:
         services = self._services
-        image = services.broker.image
         version = request.api_version
         rights = services.authorizer.rights(request.connection)
+        topics = []
         if _asks_for_all(version, body):
-            visible = (topic for topic in image.topics.values() if topic.name != META_TOPIC and _may_see(rights, topic))
-            topics = [self._describe(topic) for topic in visible]
-        else:
-            topics = [self._asked(asked, version, errors, rights) for asked in _distinct(body.topics or ())]
+            for known in self._chosen(version, body):
+                yield 1
+                if _may_see(rights, known):
+                    topics.append((yield from self._describe(known)))
+        for asked in _distinct(body.topics or ()):
+            described = yield from self._asked(asked, version, errors, rights)
+            topics.append(described)
         if body.include_topic_authorized_operations:
             for topic in topics:
                 if not topic.error_code:
                     topic.topic_authorized_operations = allowed_operations(rights, Resource.TOPIC, topic.name or "")
-        brokers = []
+        image, brokers = services.broker.image, []
         for broker in image.brokers.values():
             host, port = services.address(broker, request)
             brokers.append(MetadataResponseBroker(node_id=broker.node_id, host=host, port=port, rack=broker.rack))
@@ -175,7 +209,7 @@ class MetadataHandler:
             response.cluster_authorized_operations = cluster_operations(rights)
         return response
 
-    def _asked(self, asked: MetadataRequestTopic, version: int, errors: dict[str, ErrorCode], rights: Rights | None) -> MetadataResponseTopic:
+    def _asked(self, asked: MetadataRequestTopic, version: int, errors: dict[str, ErrorCode], rights: Rights | None) -> Steps[MetadataResponseTopic]:
         if asked.name is None:
             if version < 12:  # the request has ids since version 10, but a response without a name is possible only since version 12
                 return MetadataResponseTopic(error_code=ErrorCode.INVALID_REQUEST, name="", topic_id=asked.topic_id)
@@ -185,20 +219,21 @@ class MetadataHandler:
             if rights is not None and not _may_see(rights, topic):
                 code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
                 return MetadataResponseTopic(error_code=code, name=None, topic_id=asked.topic_id)
-            return self._describe(topic)
+            return (yield from self._describe(topic))
         topic = self._services.topic(asked.name)
         if topic is not None and asked.name not in errors:
-            return self._describe(topic)
+            return (yield from self._describe(topic))
         code = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         if not is_topic_name(asked.name):
             code = ErrorCode.INVALID_TOPIC_EXCEPTION
         return MetadataResponseTopic(error_code=code, name=asked.name, topic_id=ZERO_ID)
 
-    def _describe(self, topic: TopicImage) -> MetadataResponseTopic:
+    def _describe(self, topic: TopicImage) -> Steps[MetadataResponseTopic]:
         broker = self._services.broker
         registered = broker.image.brokers
         partitions = []
         for partition in topic.partitions:
+            yield 1
             leader_id, leader_epoch = broker.leaders.leader_of(partition.group_id)
             known = leader_id in registered
             replicas = list(partition.shown_replicas)

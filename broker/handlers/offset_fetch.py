@@ -6,18 +6,20 @@ v2 null topics mean all committed offsets, top-level error · v5 leader epoch ·
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import FetchedOffset
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.groups import coordinator, name_and_id
+from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, in_steps
 from broker.handlers.routes import Reply, callback_route
 from broker.handlers.services import ZERO_ID, Services
 from broker.network.request import Request, Route
 from broker.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
+    OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
     OffsetFetchResponse,
     OffsetFetchResponseGroup,
@@ -38,95 +40,69 @@ def route(services: Services) -> Route:
 
 
 def handle(services: Services, request: Request, body: OffsetFetchRequest, reply: Reply) -> None:
+    """A request for several groups arrives as one for each of them (`large_requests.EXPANDING`)."""
     version = request.api_version
     if version < FIRST_VERSION_MANY_GROUPS:
         asked = None if body.topics is None else [OffsetFetchRequestTopics(name=t.name, partition_indexes=t.partition_indexes) for t in body.topics]
-        _group(services, body.group_id, asked, body.require_stable, False, lambda found: reply(_single(found, asked)))
+        group = OffsetFetchRequestGroup(group_id=body.group_id, topics=asked)
+    elif body.groups:
+        (group,) = body.groups
+    else:
+        reply(OffsetFetchResponse())
         return
-    by_id = version >= FIRST_VERSION_TOPIC_ID
-    groups = [OffsetFetchResponseGroup(group_id=group.group_id) for group in body.groups]
-    waiting = 1 + len(groups)
 
-    def done(place: int, found: OffsetFetchResponseGroup | None) -> None:
-        nonlocal waiting
-        if found is not None:
-            groups[place] = found
-        waiting -= 1
-        if not waiting:
-            reply(OffsetFetchResponse(groups=groups))
+    def build(machine: GroupsMachine) -> Steps[OffsetFetchResponse]:
+        try:
+            topics = yield from _read(services, machine, group, body.require_stable, version >= FIRST_VERSION_TOPIC_ID)
+        except KafkaError as error:
+            return on_error(body, error.code, error.message)
+        if version >= FIRST_VERSION_MANY_GROUPS:
+            return OffsetFetchResponse(groups=[OffsetFetchResponseGroup(group_id=group.group_id, topics=topics)])
+        return (yield from _single(topics))
 
-    for place, group in enumerate(body.groups):
-        _group(services, group.group_id, group.topics, body.require_stable, by_id, partial(done, place))
-    done(-1, None)
+    found = coordinator(services, group.group_id, may_be_empty=True)
+    found.after_commits(group.group_id, lambda: reply(partial(build, found)), lambda error: reply(on_error(body, error.code, error.message)))
 
 
-def _single(found: OffsetFetchResponseGroup, asked: Sequence[OffsetFetchRequestTopics] | None) -> OffsetFetchResponse:
+def _single(topics: Sequence[OffsetFetchResponseTopics]) -> Steps[OffsetFetchResponse]:
     """The response before version 8."""
-    error = found.error_code
-    topics = [OffsetFetchResponseTopic(name=topic.name, partitions=_old_form(topic.partitions)) for topic in found.topics]
-    if error:
-        # Version 1 has no top-level error, so each partition contains it.
-        topics = [OffsetFetchResponseTopic(name=t.name, partitions=_old_form(_failed(t, error).partitions)) for t in asked or ()]
-    return OffsetFetchResponse(topics=topics, error_code=error)
-
-
-def _old_form(partitions: Sequence[OffsetFetchResponsePartitions]) -> list[OffsetFetchResponsePartition]:
-    return [
-        OffsetFetchResponsePartition(
-            partition_index=partition.partition_index,
-            committed_offset=partition.committed_offset,
-            committed_leader_epoch=partition.committed_leader_epoch,
-            metadata=partition.metadata,
-            error_code=partition.error_code,
+    response = OffsetFetchResponse()
+    for topic in topics:
+        partitions = yield from in_steps(
+            OffsetFetchResponsePartition(
+                partition_index=partition.partition_index,
+                committed_offset=partition.committed_offset,
+                committed_leader_epoch=partition.committed_leader_epoch,
+                metadata=partition.metadata,
+                error_code=partition.error_code,
+            )
+            for partition in topic.partitions
         )
-        for partition in partitions
-    ]
-
-
-def _group(
-    services: Services,
-    group_id: str,
-    asked: Sequence[OffsetFetchRequestTopics] | None,
-    require_stable: bool,
-    by_id: bool,
-    done: Callable[[OffsetFetchResponseGroup], None],
-) -> None:
-    def failed(error: KafkaError) -> None:
-        done(OffsetFetchResponseGroup(group_id=group_id, error_code=error.code))
-
-    try:
-        machine = coordinator(services, group_id, may_be_empty=True)
-    except KafkaError as error:
-        failed(error)
-        return
-    machine.after_commits(group_id, lambda: done(_read(services, machine, group_id, asked, require_stable, by_id)), failed)
+        response.topics.append(OffsetFetchResponseTopic(name=topic.name, partitions=partitions))
+    return response
 
 
 def _read(
-    services: Services,
-    machine: GroupsMachine,
-    group_id: str,
-    asked: Sequence[OffsetFetchRequestTopics] | None,
-    require_stable: bool,
-    by_id: bool,
-) -> OffsetFetchResponseGroup:
+    services: Services, machine: GroupsMachine, group: OffsetFetchRequestGroup, require_stable: bool, by_id: bool
+) -> Steps[list[OffsetFetchResponseTopics]]:
     """Raises KafkaError if this broker is no longer the group's coordinator."""
+    asked = group.topics
     if asked is None:
-        asked = [_named(services, name, numbers) for name, numbers in machine.fetchable(group_id).items()]
+        asked = yield from in_steps(_named(services, name, numbers) for name, numbers in machine.fetchable(group.group_id).items())
         asked = [topic for topic in asked if topic.topic_id != ZERO_ID]  # a deleted topic may still have offsets, because it can be restored
-    known = [name_and_id(services, topic.name, topic.topic_id, by_id) for topic in asked]
-    wanted = [
-        (topic.name if found is None else found[0], b"" if found is None else found[1], topic.partition_indexes)
-        for topic, found in zip(asked, known, strict=True)
-    ]
-    offsets = machine.fetch(group_id, wanted, require_stable)
     topics = []
-    for topic, found, values in zip(asked, known, offsets, strict=True):
-        if found is None and by_id:
-            topics.append(_failed(topic, ErrorCode.UNKNOWN_TOPIC_ID))
-        else:
-            topics.append(_told(topic, values))
-    return OffsetFetchResponseGroup(group_id=group_id, topics=topics)
+    for topic in asked:
+        known = name_and_id(services, topic.name, topic.topic_id, by_id)
+        name, topic_id = known or (topic.name, b"")
+        topics.append(OffsetFetchResponseTopics(name=topic.name, topic_id=topic.topic_id))
+        for first in range(0, len(topic.partition_indexes), ELEMENTS_PER_STEP):
+            numbers = topic.partition_indexes[first : first + ELEMENTS_PER_STEP]
+            yield len(numbers)
+            (values,) = machine.fetch(group.group_id, [(name, topic_id, numbers)], require_stable)
+            if known is None and by_id:
+                values = [FetchedOffset(error=ErrorCode.UNKNOWN_TOPIC_ID)] * len(numbers)
+            topics[-1].partitions += map(_told, numbers, values)
+    return topics
 
 
 def _named(services: Services, name: str, numbers: list[int]) -> OffsetFetchRequestTopics:
@@ -134,22 +110,14 @@ def _named(services: Services, name: str, numbers: list[int]) -> OffsetFetchRequ
     return OffsetFetchRequestTopics(name=name, topic_id=topic.topic_id if topic is not None else ZERO_ID, partition_indexes=numbers)
 
 
-def _told(topic: OffsetFetchRequestTopics, values: Sequence[FetchedOffset]) -> OffsetFetchResponseTopics:
-    partitions = [
-        OffsetFetchResponsePartitions(
-            partition_index=number,
-            committed_offset=value.offset,
-            committed_leader_epoch=value.leader_epoch,
-            metadata=value.metadata,
-            error_code=value.error,
-        )
-        for number, value in zip(topic.partition_indexes, values, strict=True)
-    ]
-    return OffsetFetchResponseTopics(name=topic.name, topic_id=topic.topic_id, partitions=partitions)
-
-
-def _failed(topic: OffsetFetchRequestTopics, error: int) -> OffsetFetchResponseTopics:
-    return _told(topic, [FetchedOffset(error=ErrorCode(error))] * len(topic.partition_indexes))
+def _told(number: int, value: FetchedOffset) -> OffsetFetchResponsePartitions:
+    return OffsetFetchResponsePartitions(
+        partition_index=number,
+        committed_offset=value.offset,
+        committed_leader_epoch=value.leader_epoch,
+        metadata=value.metadata,
+        error_code=value.error,
+    )
 
 
 def on_error(body: OffsetFetchRequest, code: int, message: str) -> OffsetFetchResponse:

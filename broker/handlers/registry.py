@@ -144,7 +144,7 @@ def register_all(
     sessions = FetchSessionCache(broker.clock.now_ms, new_session_id, slots)
     budget = budget if budget is not None else MemoryBudget(UNBOUNDED_BYTES)
     services = Services(broker, dispatcher, TimerWheel(broker.clock), sessions, budget, sampler if sampler is not None else Sampler(lambda: 0))
-    large = LargeRequests(dispatcher, services.budget)
+    large = LargeRequests(dispatcher, budget, services.long_responses.thread)
     dispatcher.register(module.route(services) for module in HANDLERS)
     dispatcher.routes[sync_group.KEY].request_bytes_max = ASSIGNMENT_BYTES_MAX
     for one in dispatcher.routes.values():

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, TypeVar
 
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.permissions import RULES, Access, Finish, OnError
 from broker.handlers.services import Services
 from broker.network.request import ErrorBody, Handler, Request, Route
@@ -21,8 +23,8 @@ LIST_MAX = 5_000
 """A response with a longer list is encoded on a thread. It would take more than 10 ms on the event loop."""
 
 Body = TypeVar("Body", bound=Message)
-Reply = Callable[[Message], None]
-Response = Message | Coroutine[Any, Any, Message]
+Reply = Callable[[Message | Build], None]
+Response = Message | Build | Coroutine[Any, Any, Message]
 OnBodyError = Callable[[Body, int, str], Message]
 
 
@@ -35,7 +37,7 @@ def typed_route(
     on_error: OnBodyError[Body] | None = None,
     error_body: ErrorBody | None = None,
 ) -> Route:
-    """Route to a handler that returns its response, or a coroutine of it.
+    """Route to a handler that returns its response, a coroutine of it, or a function that builds it in steps.
 
     `on_error(body, code, message)`: response when the handler raises. `error_body(version, code)`: response when the request cannot be decoded.
     Without them the connection is closed in these cases.
@@ -52,6 +54,9 @@ def typed_route(
         response = handle(services, request, body)
         if isinstance(response, Message):
             request.reply((response if finish is None else finish(response)).encode(request.api_version))
+            return None
+        if callable(response):
+            _send_built(services, request, finish, response)
             return None
         return _finish(request, response, finish)
 
@@ -77,16 +82,13 @@ def callback_route(
 
     def run(request: Request) -> None:
         body = _decode(request, request_type, on_error)
+        finish: Finish | None = None
         if services.authorizer.active:
             body, finish = limited(services, request, body, on_error)
-            if finish is not None:
-                reply = _completing(request, finish)
-                if body is None:
-                    reply(None)
-                else:
-                    handle(services, request, body, reply)
+            if body is None and finish is not None:
+                request.respond(finish(None))
                 return
-        handle(services, request, body, request.respond)
+        handle(services, request, body, partial(_reply, services, request, finish))
 
     return _route(key, versions, request_type, run, pipelined)
 
@@ -105,18 +107,23 @@ def _no_partial_errors(body: Any, code: int, message: str) -> Message:
     raise KafkaError(ErrorCode(code), message)
 
 
-def _completing(request: Request, finish: Finish) -> Callable[[Any], None]:
-    """Like `request.respond`, which never raises, but completes the response first."""
-
-    def reply(response: Message | None) -> None:
-        try:
-            complete = finish(response)
-        except Exception as error:  # noqa: BLE001 - logged with its traceback by `fail`
-            request.fail(error)
+def _reply(services: Services, request: Request, finish: Finish | None, response: Message | Build) -> None:
+    """Never raises."""
+    try:
+        if isinstance(response, Message):
+            request.reply((response if finish is None else finish(response)).encode(request.api_version))
         else:
-            request.respond(complete)
+            _send_built(services, request, finish, response)
+    except Exception as error:  # noqa: BLE001 - logged with its traceback by `fail`
+        request.fail(error)
 
-    return reply
+
+def _send_built(services: Services, request: Request, finish: Finish | None, build: Build) -> None:
+    def finished() -> Steps[Message]:
+        response = yield from build()
+        return response if finish is None else finish(response)
+
+    services.long_responses.send(request, finished)
 
 
 def _route(key: int, versions: tuple[int, int], request_type: type[Message], run: Handler, pipelined: bool = False) -> Route:

@@ -6,7 +6,9 @@ from broker.errors import ErrorCode
 from broker.handlers.authentication import Authentication
 from broker.handlers.authorization import Authorizer
 from broker.handlers.broker import Broker
+from broker.handlers.codec_thread import CodecThread
 from broker.handlers.fetch_session import FetchSessionCache
+from broker.handlers.long_responses import LongResponses
 from broker.handlers.topic_settings import SettingsView
 from broker.memory import MemoryBudget
 from broker.metadata.image import BrokerImage, TopicImage
@@ -27,7 +29,7 @@ PARTITION_BYTES_MAX = 300
 class Services:
     """Passed to every handler. `dispatcher`: for ApiVersions. `reading`: memory account of disk reads for Fetch."""
 
-    __slots__ = ("authentication", "authorizer", "broker", "budget", "dispatcher", "reading", "sampler", "sessions", "wheel")
+    __slots__ = ("authentication", "authorizer", "broker", "budget", "dispatcher", "long_responses", "reading", "sampler", "sessions", "wheel")
 
     def __init__(
         self, broker: Broker, dispatcher: Dispatcher, wheel: TimerWheel, sessions: FetchSessionCache, budget: MemoryBudget, sampler: Sampler
@@ -40,6 +42,7 @@ class Services:
         self.sampler = sampler
         self.authentication = Authentication(broker, dispatcher)
         self.authorizer = Authorizer(dispatcher.stats)
+        self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
 
     def topic(self, key: TopicKey) -> TopicImage | None:

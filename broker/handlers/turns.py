@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from broker.network.request import Request
+
 STARTED_PER_TURN = 100
 
 Result = TypeVar("Result")
@@ -28,6 +30,20 @@ async def in_turns(work: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
     finally:
         for task in tasks:
             task.cancel()
+
+
+async def turn_of(request: Request) -> None:
+    """Wait until the connection is the next. One part of all large requests begins in a turn of the event loop."""
+    turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    share = request.connection.administrative
+
+    def begin() -> None:
+        share.turns.end()
+        if not turn.done():
+            turn.set_result(None)
+
+    share.turns.wait(share, begin)
+    await turn
 
 
 class RankedLock:

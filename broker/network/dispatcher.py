@@ -91,9 +91,7 @@ class Dispatcher:
                 raise ProtocolError(f"the request has {request.size} bytes, at most {route.request_bytes_max} are allowed; send smaller requests")
             coroutine = route.handle(request)
             if coroutine is not None:
-                task = asyncio.get_running_loop().create_task(self.supervise(request, coroutine))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                self.start(request, coroutine)
         except Exception as error:  # noqa: BLE001 - every error becomes a response
             self._respond_to_exception(request, error)
         now_ns = self._now_ns()
@@ -108,6 +106,12 @@ class Dispatcher:
             connection.used(elapsed_ns, now_ns, route.administrative)
             if elapsed_ns > BUSY_NS:
                 self._was_busy(request, elapsed_ns)
+
+    def start(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine that ends `request`."""
+        task = asyncio.get_running_loop().create_task(self.supervise(request, coroutine))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _step_ended(self, request: Request, elapsed_ns: int) -> None:
         """A step of a handler's coroutine held the event loop for `elapsed_ns`."""

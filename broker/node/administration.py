@@ -36,7 +36,7 @@ class Administration:
         return usage.total, usage.free
 
     def replica_sizes(self) -> Iterator[ReplicaSize]:
-        for group_log in self._replicas.store.groups.values():
+        for group_log in list(self._replicas.store.groups.values()):  # the caller may take several turns
             if group_log.group_id == META_GROUP or group_log.group_id in self._replicas.hidden:
                 continue  # a new topic may have the name of a deleted one
             partition = self._replicas.by_id.get(group_log.group_id)

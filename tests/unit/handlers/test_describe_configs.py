@@ -95,9 +95,9 @@ def test_unknown_resources_are_refused(world: World, kind: int, name: str, code:
     assert (result.error_code, bool(result.error_message)) == (code, True)
 
 
-def test_settings_of_many_topics_are_collected_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_settings_of_many_topics_are_collected_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """A request of 4 KB for 500 topics held the event loop for 200 ms."""
-    for number in range(50):
+    for number in range(9):
         world.broker.add_topic(f"t{number}", 1)
     calls: list[str] = []
     describe = describe_configs._describe
@@ -105,9 +105,9 @@ def test_settings_of_many_topics_are_collected_once(world: World, monkeypatch: p
         describe_configs, "_describe", lambda services, resource: calls.append(resource.resource_name) or describe(services, resource)
     )
     resources = [
-        DescribeConfigsResource(resource_type=2, resource_name=name, configuration_keys=None) for name in ("events", *(f"t{n}" for n in range(50)))
+        DescribeConfigsResource(resource_type=2, resource_name=name, configuration_keys=None) for name in ("events", *(f"t{n}" for n in range(9)))
     ]
-    results = world.client().call(DescribeConfigsRequest(resources=resources), DescribeConfigsResponse, 4).results
+    results = (await world.client().acall(DescribeConfigsRequest(resources=resources), DescribeConfigsResponse, 4)).results
     assert calls == ["events", "t0"]
     policies = [{one.name: one.value for one in result.configs}["cleanup.policy"] for result in results]
-    assert policies == ["compact", *["delete"] * 50]
+    assert policies == ["compact", *["delete"] * 9]

@@ -11,10 +11,10 @@ from tests.unit.handlers.group_world import GroupWorld, stable_member
 
 
 @pytest.mark.parametrize("version", range(7))
-def test_returns_state_and_members(groups: GroupWorld, client: Client, version: int) -> None:
+async def test_returns_state_and_members(groups: GroupWorld, client: Client, version: int) -> None:
     joined = stable_member(groups, client)
     request = DescribeGroupsRequest(groups=["g", "none"], include_authorized_operations=version >= 3)
-    found, missing = client.call(request, DescribeGroupsResponse, version).groups
+    found, missing = (await client.acall(request, DescribeGroupsResponse, version)).groups
     assert (found.group_state, found.protocol_type, found.protocol_data) == ("Stable", "consumer", "range")
     assert [(m.member_id, m.client_id, m.client_host, m.member_assignment) for m in found.members] == [
         (joined.member_id, "test", "/10.0.0.9", b"mine")

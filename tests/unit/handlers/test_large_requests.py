@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.errors import ErrorCode
+from broker.handlers.codec_thread import INLINE_BYTES
 from broker.handlers.describe_topic_partitions import TOPICS_MAX
 from broker.handlers.large_requests import (
     ELEMENTS,
-    INLINE_BYTES,
     LARGE_BYTES,
     PART_BYTES,
     PARTS_BYTES_MAX,
@@ -28,8 +28,9 @@ from broker.handlers.large_requests import (
 )
 from broker.handlers.turns import RankedLock
 from broker.protocol._generated import (
+    add_partitions_to_txn,
     alter_replica_log_dirs,
-    describe_groups,
+    delete_groups,
     describe_topic_partitions,
     list_groups,
     list_offsets,
@@ -80,11 +81,11 @@ def test_splits_three_nested_lists() -> None:
 
 def test_parts_with_long_names_have_fewer_elements() -> None:
     """The hashes of a hundred long names held the event loop for 50 ms."""
-    shape = SHAPES[15][0][1]
+    shape = SHAPES[42][0][1]
     for length, elements in ((10, ELEMENTS), (PART_BYTES // 10, 8), (30_000, 1)):
-        request = describe_groups.DescribeGroupsRequest(groups=["g" * length] * (2 * ELEMENTS))
-        parts = [describe_groups.DescribeGroupsRequest.decode(part, 0, 5)[0] for part in encode_parts(request, shape, 5)]
-        assert max(len(part.groups) for part in parts) == elements and sum(len(part.groups) for part in parts) == 2 * ELEMENTS
+        request = delete_groups.DeleteGroupsRequest(groups_names=["g" * length] * (2 * ELEMENTS))
+        parts = [delete_groups.DeleteGroupsRequest.decode(part, 0, 2)[0].groups_names for part in encode_parts(request, shape, 2)]
+        assert max(map(len, parts)) == elements and sum(map(len, parts)) == 2 * ELEMENTS
 
 
 def test_a_long_name_is_not_repeated_in_thousands_of_parts() -> None:
@@ -274,7 +275,7 @@ async def test_a_request_that_its_handler_keeps_is_counted_after_a_disconnect() 
     kept: list[Any] = []
     route, budget = world.dispatcher.routes[16], world.services.budget
     route.handle = kept.append
-    LargeRequests(world.dispatcher, budget).wrap(route)
+    LargeRequests(world.dispatcher, budget, world.services.long_responses.thread).wrap(route)
     client = world.client()
     client.send(16, 5, list_groups.ListGroupsRequest(states_filter=["x" * 30_000] * 10).encode(5))
     await until(lambda: kept)
@@ -282,3 +283,10 @@ async def test_a_request_that_its_handler_keeps_is_counted_after_a_disconnect() 
     assert budget.used_bytes > 300_000
     kept[0].close()
     await until(lambda: not budget.used_bytes)
+
+
+async def test_a_transaction_cannot_add_more_partitions_at_once_than_belong_together(caplog: pytest.LogCaptureFixture) -> None:
+    client, topic = World().client(), add_partitions_to_txn.AddPartitionsToTxnTopic(name="t", partitions=list(range(TOGETHER_MAX)))
+    client.send(24, 3, add_partitions_to_txn.AddPartitionsToTxnRequest(v3_and_below_transactional_id="x", v3_and_below_topics=[topic]).encode(3))
+    await until(lambda: client.answers() or client.transport.closing)
+    assert "5001 elements belong together" in caplog.text

@@ -8,8 +8,7 @@ import threading
 import pytest
 
 from broker.coordinator.groups.machine import GroupListing
-from broker.handlers.list_groups import GROUPS_PER_TURN
-from broker.handlers.routes import LIST_MAX
+from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, stable_member
@@ -38,9 +37,9 @@ async def test_groups_of_other_coordinators_are_not_listed(groups: GroupWorld, c
 async def test_other_requests_are_handled_while_many_groups_are_listed(groups: GroupWorld, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     coordinators = groups.broker.coordination.groups
     (machine,) = coordinators.leading()
-    listed = [GroupListing(f"g{number}", "consumer", "Empty") for number in range(GROUPS_PER_TURN)]
+    listed = [GroupListing(f"g{number}", "consumer", "Empty") for number in range(ELEMENTS_PER_TURN)]
     monkeypatch.setattr(type(machine), "list_groups", lambda _: listed)
-    monkeypatch.setattr(type(coordinators), "leading", lambda _: [machine] * (1 + LIST_MAX // GROUPS_PER_TURN))
+    monkeypatch.setattr(type(coordinators), "leading", lambda _: [machine] * 6)
     encode, threads, turns = ListGroupsResponse.encode, [], 0
 
     def encode_here(response: ListGroupsResponse, version: int) -> bytes:
@@ -57,5 +56,5 @@ async def test_other_requests_are_handled_while_many_groups_are_listed(groups: G
     counting = asyncio.ensure_future(count())
     answer = await client.acall(ListGroupsRequest(), ListGroupsResponse, 5)
     counting.cancel()
-    assert len(answer.groups) == LIST_MAX + GROUPS_PER_TURN
-    assert turns >= LIST_MAX // GROUPS_PER_TURN and threads != [threading.main_thread()]
+    assert len(answer.groups) == 6 * ELEMENTS_PER_TURN
+    assert turns >= 3 and threads != [threading.main_thread()]

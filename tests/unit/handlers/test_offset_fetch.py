@@ -22,16 +22,16 @@ from tests.unit.handlers.group_world import EVENTS_ID, GroupWorld, commit
 
 
 @pytest.mark.parametrize("version", range(1, 11))
-def test_returns_committed_offsets(client: Client, version: int) -> None:
+async def test_returns_committed_offsets(client: Client, version: int) -> None:
     commit(client, 9)
     if version < 8:
         wanted = [OffsetFetchRequestTopic(name="events", partition_indexes=[0, 1])]
-        answer = client.call(OffsetFetchRequest(group_id="g", topics=wanted), OffsetFetchResponse, version)
+        answer = await client.acall(OffsetFetchRequest(group_id="g", topics=wanted), OffsetFetchResponse, version)
         topic = answer.topics[0]
     else:
         asked = [OffsetFetchRequestTopics(name="events", topic_id=EVENTS_ID, partition_indexes=[0, 1])]
         groups = [OffsetFetchRequestGroup(group_id="g", topics=asked), OffsetFetchRequestGroup(group_id="none", topics=None)]
-        answer = client.call(OffsetFetchRequest(groups=groups), OffsetFetchResponse, version)
+        answer = await client.acall(OffsetFetchRequest(groups=groups), OffsetFetchResponse, version)
         assert [one.error_code for one in answer.groups] == [0, 0] and not answer.groups[1].topics
         topic = answer.groups[0].topics[0]
         assert topic.topic_id == (EVENTS_ID if version >= 10 else bytes(16))

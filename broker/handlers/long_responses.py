@@ -1,0 +1,97 @@
+"""Responses that grow with what the cluster stores: all partitions, all groups, all producers of a partition.
+
+A generator builds such a response, and yields the number of elements before it adds them. A short response is sent at once. A long one is dropped,
+waits for other long ones, and is then built again in several turns of the event loop. So only one of them takes memory at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Generator, Iterable
+from contextlib import asynccontextmanager
+from itertools import islice
+from typing import TypeVar
+
+from broker.errors import ErrorCode, KafkaError
+from broker.handlers.codec_thread import CodecThread, encode_and_discard
+from broker.handlers.turns import RankedLock, turn_of
+from broker.network.dispatcher import Dispatcher
+from broker.network.request import Request
+from broker.protocol.message import Message
+
+ELEMENTS_PER_TURN = 2_500
+ELEMENTS_PER_STEP = 500
+ELEMENT_BYTES = 8
+"""Size of a request that takes as much memory, when it is decoded, as one element of a response."""
+WAITING_MAX = 5_000
+
+Built = TypeVar("Built")
+Steps = Generator[int, None, Built]
+Build = Callable[[], Steps[Message]]
+
+
+def in_steps(elements: Iterable[Built]) -> Steps[list[Built]]:
+    """`yield from in_steps(elements)` is `list(elements)`. What they are made from must not change meanwhile."""
+    found: list[Built] = []
+    rest = iter(elements)
+    while more := list(islice(rest, ELEMENTS_PER_STEP)):
+        yield len(more)
+        found += more
+    return found
+
+
+def advance(steps: Steps[Message]) -> Message | None:
+    """Do the work of one turn. Returns the response if it is complete."""
+    count = 0
+    try:
+        while count <= ELEMENTS_PER_TURN:
+            count += next(steps)
+    except StopIteration as end:
+        response: Message = end.value
+        return response
+    return None
+
+
+class LongResponses:
+    """One per node."""
+
+    def __init__(self, dispatcher: Dispatcher, thread: CodecThread) -> None:
+        self.thread = thread
+        self._dispatcher = dispatcher
+        self._building = RankedLock()
+        self._waiting = 0
+
+    def send(self, request: Request, build: Build) -> None:
+        """Respond with what `build` makes, now or later."""
+        response = advance(build())
+        if response is not None:
+            request.respond(response)
+        else:
+            self._dispatcher.start(request, self._send_long(request, build))
+
+    async def _send_long(self, request: Request, build: Build) -> None:
+        async with self.alone(request):
+            request.reply(await self.encode(request, build()))
+
+    @asynccontextmanager
+    async def alone(self, request: Request) -> AsyncIterator[None]:
+        """Wait until no other long response is being built; modest connections are first. Raises KafkaError if too many wait."""
+        if self._waiting >= WAITING_MAX:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{self._waiting} other long responses are waiting; try again")
+        share = request.connection.administrative
+        self._waiting += 1
+        try:
+            async with self._building.hold(share.turns.start_of(share)):
+                yield
+        finally:
+            self._waiting -= 1
+
+    async def encode(self, request: Request, steps: Steps[Message]) -> bytes:
+        """Build and encode a response, inside `alone`. Empty if the client has disconnected."""
+        size = 0
+        while not request.done:
+            await turn_of(request)
+            size += ELEMENTS_PER_TURN * ELEMENT_BYTES
+            response = advance(steps)
+            if response is not None:
+                return await self.thread.compute(request, size, encode_and_discard, response, request.api_version)
+        return b""

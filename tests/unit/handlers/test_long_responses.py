@@ -1,0 +1,108 @@
+"""Small requests with long responses neither hold the event loop nor fill the memory."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from broker.errors import ErrorCode
+from broker.handlers import large_requests, long_responses
+from broker.handlers.long_responses import ELEMENTS_PER_TURN
+from broker.partition.producers import ProducerDescription
+from broker.protocol._generated import describe_groups, describe_producers, metadata, offset_commit, offset_fetch, sync_group
+from broker.protocol.message import Message
+from tests.conditions import until
+from tests.unit.handlers.fakes import Client, World, decode_answer
+from tests.unit.handlers.group_world import GroupWorld, joined_member
+
+MANY = 2 * ELEMENTS_PER_TURN
+ALL_TOPICS = metadata.MetadataRequest(topics=None)
+
+
+async def answered_later(client: Client, request: Message, response_type: Any, version: int) -> Any:
+    correlation = client.send(request.api_key, version, request.encode(version))
+    found = client.answers()
+    assert found == []
+    await until(lambda: found.extend(client.answers()) or found)
+    return decode_answer(found[0], correlation, response_type, version)
+
+
+async def with_assignment(size: int) -> GroupWorld:
+    world = GroupWorld()
+    member = joined_member(world, world.client()).member_id
+    assignments = [sync_group.SyncGroupRequestAssignment(member_id=member, assignment=bytes(size))]
+    request = sync_group.SyncGroupRequest(group_id="g", generation_id=1, member_id=member, assignments=assignments)
+    assert not (await world.client().acall(request, sync_group.SyncGroupResponse, 4)).error_code
+    return world
+
+
+async def test_a_large_group_that_is_named_again_and_again_is_refused(caplog: pytest.LogCaptureFixture) -> None:
+    client = (await with_assignment(1 << 20)).client()
+    client.send(15, 5, describe_groups.DescribeGroupsRequest(groups=["g"] * 40).encode(5))
+    await until(lambda: client.answers() or client.transport.closing)
+    assert "the response takes too much memory" in caplog.text
+
+
+async def test_a_response_that_does_not_fit_into_the_budget_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
+    world = await with_assignment(1 << 20)
+    world.listener.budget.limit_bytes = 1 << 19
+    client = world.client()
+    client.send(15, 5, describe_groups.DescribeGroupsRequest(groups=["g"]).encode(5))
+    assert client.answers() == [] and client.transport.closing
+    assert "the memory budget has no room" in caplog.text
+
+
+async def test_merged_responses_have_a_limit_of_elements(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setattr(large_requests, "RESPONSE_ELEMENTS_MAX", 10)
+    client = GroupWorld().client()
+    client.send(15, 5, describe_groups.DescribeGroupsRequest(groups=["g"] * 11).encode(5))
+    await until(lambda: client.answers() or client.transport.closing)
+    assert "the response takes too much memory" in caplog.text
+
+
+@pytest.mark.parametrize("version", [7, 8])
+async def test_all_offsets_of_a_large_group(version: int) -> None:
+    world = GroupWorld()
+    world.broker.add_topic("wide", MANY)
+    partitions = [offset_commit.OffsetCommitRequestPartition(partition_index=number, committed_offset=number) for number in range(MANY)]
+    for first in range(0, MANY, 100):
+        topics = [offset_commit.OffsetCommitRequestTopic(name="wide", partitions=partitions[first : first + 100])]
+        await world.client().acall(offset_commit.OffsetCommitRequest(group_id="g", topics=topics), offset_commit.OffsetCommitResponse, 8)
+    request = offset_fetch.OffsetFetchRequest(group_id="g", topics=None, groups=[offset_fetch.OffsetFetchRequestGroup(group_id="g", topics=None)] * 2)
+    response = await answered_later(world.client(), request, offset_fetch.OffsetFetchResponse, version)
+    (topic,) = response.topics or response.groups[0].topics
+    assert [one.committed_offset for one in topic.partitions[:MANY]] == list(range(MANY))
+
+
+async def test_all_producers_of_a_partition(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    partition: Any = world.broker.partitions.get("events", 0)
+    partition.describe_producers = lambda: [ProducerDescription(number, 1, 9, 1_000, 3, 40) for number in range(MANY)]
+    request = describe_producers.DescribeProducersRequest(topics=[describe_producers.TopicRequest(name="events", partition_indexes=[0])])
+    monkeypatch.setattr(long_responses, "WAITING_MAX", 1)
+    asking = [answered_later(world.client(), request, describe_producers.DescribeProducersResponse, 0) for _ in range(2)]
+    first, second = (response.topics[0].partitions[0] for response in await asyncio.gather(*asking))
+    assert [one.producer_id for one in first.active_producers] == list(range(MANY))
+    assert second.error_code == ErrorCode.REQUEST_TIMED_OUT
+
+
+async def test_metadata_of_many_partitions_is_built_once_for_all_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, encoded = World(), []
+    world.broker.add_topic("wide", MANY)
+    monkeypatch.setattr(long_responses, "encode_and_discard", lambda message, version: encoded.append(version) or message.encode(version))
+    responses = await asyncio.gather(*(answered_later(world.client(), ALL_TOPICS, metadata.MetadataResponse, 9) for _ in range(3)))
+    assert [len(response.topics[0].partitions) for response in responses] == [MANY] * 3
+    assert encoded == [9]
+
+
+async def test_metadata_that_changes_while_it_is_built_is_not_cached() -> None:
+    world = World()
+    world.broker.add_topic("wide", MANY)
+    client = world.client()
+    client.send(3, 9, ALL_TOPICS.encode(9))
+    while not world.services.long_responses.thread.memory.used_bytes:
+        assert client.answers() == []
+        await asyncio.sleep(0)
+    world.broker.add_topic("new", 1)
+    assert len((await world.client().acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == 2
