@@ -19,6 +19,7 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
 
+from broker.io.machine import BUDGET_BYTES_MIN
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.fuzz.crowd import crowd
 from tests.fuzz.honest import PARTITIONS, Honest
@@ -29,9 +30,9 @@ from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
 MIB = 1 << 20
-BUDGET_BYTES = 128 * MIB
+BUDGET_BYTES = BUDGET_BYTES_MIN
 OWN_BYTES = 100 * MIB
-"""Memory that a node may use beyond its start size and its budget."""
+"""Memory that a node may use beyond its budget."""
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
 QUIET_SECONDS = 40.0
@@ -40,7 +41,6 @@ ENVIRONMENT = {
     "CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES": str(BUDGET_BYTES),
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3",
     "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "3",
-    "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": "5000",  # a busy machine must not cause an election; an event loop blocked for this long must
 }
 _WRONG = re.compile(r"Traceback|unexpected error|InvariantError|AssertionError")
 _CLIENT = re.compile(r"from 127\.0\.0\.1:(\d+)")
@@ -87,10 +87,10 @@ class Watch:
             if not node.running:
                 found.append(f"node {node.node} died: {node.log_tail()}")
                 continue
-            grown = resident_bytes(node, "VmHWM") - self._memory[node.node]
-            print(f"  node {node.node}: memory {grown / MIB:+.0f} MiB at most")
-            if grown > BUDGET_BYTES + OWN_BYTES:
-                found.append(f"node {node.node} took {grown // MIB} MiB more than before")
+            peak = resident_bytes(node, "VmHWM")
+            print(f"  node {node.node}: memory {self._memory[node.node] // MIB} MiB before, {peak // MIB} MiB at most")
+            if peak > BUDGET_BYTES + OWN_BYTES:
+                found.append(f"node {node.node} took {peak // MIB} MiB")
             found += [f"node {node.node}: {line}" for line in self._lines(node, attack)]
         return found
 

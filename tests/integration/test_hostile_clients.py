@@ -56,6 +56,12 @@ def produce_to(*parts: tuple[str, int, bytes]) -> produce.ProduceRequest:
     return produce.ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=topics)
 
 
+def reset_peak(node: NodeProcess) -> int:
+    """Forget the peak of earlier tests. Returns the present memory."""
+    Path(f"/proc/{node.pid}/clear_refs").write_text("5")
+    return resident_peak(node)
+
+
 def resident_peak(node: NodeProcess) -> int:
     found = re.search(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{node.pid}/status").read_text())
     assert found is not None
@@ -86,7 +92,7 @@ def metric(node: NodeProcess, name: str) -> float:
 
 def test_small_batches_in_large_requests(single: ProcessCluster) -> None:
     node = single.nodes[1]
-    before = resident_peak(node)
+    before = reset_peak(node)
     data = frame(produce_to(("events", 0, records(20)), ("nowhere", 0, records(20 * MIB))), 9)
     for _ in range(15):
         with connect(node) as client:
@@ -101,7 +107,7 @@ def test_responses_that_the_client_does_not_read(single: ProcessCluster) -> None
     with Wire(node.kafka, 30.0) as wire:
         for index in range(50):
             assert wire.send(produce_to(("events", index, records(1_000_000))), produce.ProduceResponse, 9)
-    before = resident_peak(node)
+    before = reset_peak(node)
     parts = [fetch.FetchPartition(partition=index, fetch_offset=0, partition_max_bytes=MIB) for index in range(50)]
     topics = [fetch.FetchTopic(topic="events", partitions=parts)]
     data = frame(fetch.FetchRequest(max_wait_ms=500, min_bytes=1, max_bytes=50 * MIB, session_epoch=-1, topics=topics), 11)
@@ -120,7 +126,7 @@ def test_responses_that_the_client_does_not_read(single: ProcessCluster) -> None
 
 def test_incomplete_requests(single: ProcessCluster) -> None:
     node = single.nodes[1]
-    before = resident_peak(node)
+    before = reset_peak(node)
     clients = [connect(node) for _ in range(20)]
     for client in clients:
         client.setblocking(False)

@@ -216,7 +216,7 @@ def test_leadership_returns_to_the_preferred_leader_after_a_delay() -> None:
 def test_coordinator_partitions_move_after_a_longer_delay() -> None:
     created = TopicCreated("__consumer_offsets", topic_id(1), (PartitionSpec((2, 1, 3)),))
     reconciler, image, state = Reconciler(), image_of(*brokers(3), created), leads(1, 1, (1, 2, 3))
-    for now_ms in range(0, COORDINATOR_REBALANCE_AFTER_MS, REBALANCE_AFTER_MS):
+    for now_ms in range(0, 30_000, REBALANCE_AFTER_MS):  # groups need this time to join again
         assert reconciler.plan_leaders(now_ms, image, state, ALL) == []
     assert len(reconciler.plan_leaders(COORDINATOR_REBALANCE_AFTER_MS, image, state, ALL)) == 1
 
