@@ -32,7 +32,7 @@ def _produce_requests(_address: tuple[str, int], topic: str, partition: int, bat
 
 
 def _fetch_requests(address: tuple[str, int], topic: str, partition: int, batch: bytes) -> list[bytes]:
-    (end,) = asyncio.run(end_offsets(address, {topic: [partition]}))
+    end = asyncio.run(end_offsets(address, {topic: [partition]}))[topic, partition]
     offsets = range(end - FETCHED_BATCHES * BATCH_RECORDS, end, BATCH_RECORDS)
     places = [FetchPartition(partition=partition, fetch_offset=offset, partition_max_bytes=len(batch)) for offset in offsets]
     return [frame_of(FetchRequest(topics=[FetchTopic(topic=topic, partitions=[place])]), FETCH_VERSION, 1) for place in places]

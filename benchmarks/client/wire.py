@@ -88,7 +88,7 @@ async def greet(host: str, port: int) -> Connection:
     return connection
 
 
-async def end_offsets(address: tuple[str, int], partitions: Mapping[str, Sequence[int]]) -> list[int]:
+async def end_offsets(address: tuple[str, int], partitions: Mapping[str, Sequence[int]]) -> dict[tuple[str, int], int]:
     """The end offsets of those partitions that the broker serves. `partitions`: their numbers by topic."""
     asked = [
         ListOffsetsTopic(name=name, partitions=[ListOffsetsPartition(partition_index=number, timestamp=-1) for number in numbers])
@@ -96,7 +96,7 @@ async def end_offsets(address: tuple[str, int], partitions: Mapping[str, Sequenc
     ]
     with closing(await greet(*address)) as connection:
         response = await connection.call(ListOffsetsRequest(replica_id=-1, topics=asked), ListOffsetsResponse, 5)
-    return [one.offset for topic in response.topics for one in topic.partitions if not one.error_code]
+    return {(topic.name, one.partition_index): one.offset for topic in response.topics for one in topic.partitions if not one.error_code}
 
 
 async def find_coordinator(bootstrap: str, group: str) -> tuple[str, int]:

@@ -65,11 +65,12 @@ def retention(context: Context) -> Values:
     """
     size, records = int(50 * GB * context.scale), context.amount(600_000)
     settings = {"retention.bytes": str(size // 6), "segment.bytes": str(max(1 << 20, size // 1000)), "file.delete.delay.ms": "0"}
+    empty_topics = [context.create_topic(6, [EMPTY], settings) for _ in range(RETENTION_ROUNDS)]  # first: a busy Kafka learns of them late
     large = _filled(context, 6, size, settings)
     rounds, first_offsets = [], []
-    for _ in range(RETENTION_ROUNDS):
+    for empty in empty_topics:
         first_offsets.append(_first_offset(context, large))
-        for suffix, topic in (("_empty", context.create_topic(6, [EMPTY], settings)), ("", large)):
+        for suffix, topic in (("_empty", empty), ("", large)):
             reading = start_external(context, kcat(context.system.bootstrap, topic, "-o", "end", "-c", str(records)))
             time.sleep(1)  # it must be at the end before the first record
             start = time.perf_counter()

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 
 from confluent_kafka import KafkaException
+from confluent_kafka.admin import BrokerMetadata, TopicMetadata  # type: ignore[attr-defined]
 
 from benchmarks.client.wire import end_offsets
 from benchmarks.context import Context
@@ -79,24 +81,26 @@ def _wait_led(context: Context, partitions: int, without: int) -> None:
 
 
 def _wait_serving(context: Context, partitions: int) -> None:
-    """Wait until the leaders of all partitions tell their end offsets."""
+    """Wait until each partition has told its end offset once. They need not do so at the same moment: leaderships may be moving."""
     admin = context.admin()
+    served: set[tuple[str, int]] = set()
 
-    def serving() -> bool:
-        try:
+    async def ask(broker: BrokerMetadata, topics: Iterable[TopicMetadata]) -> None:
+        led = {
+            name: [one.id for one in topic.partitions.values() if one.leader == broker.id and (name, one.id) not in served]
+            for topic in topics
+            if (name := topic.topic or "").startswith(PREFIX)
+        }
+        with suppress(OSError, EOFError):
+            served.update(await end_offsets((broker.host or "", broker.port), led))
+
+    async def serving() -> bool:
+        with suppress(KafkaException):
             metadata = admin.list_topics(timeout=30)
-            led: dict[int, dict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
-            for name, topic in metadata.topics.items():
-                for number, partition in topic.partitions.items() if name.startswith(PREFIX) else ():
-                    led[partition.leader][name].append(number)
-            if not led.keys() <= metadata.brokers.keys():
-                return False
-            known = {node: (broker.host or "", broker.port) for node, broker in metadata.brokers.items()}
-            return sum(len(asyncio.run(end_offsets(known[node], asked))) for node, asked in led.items()) == partitions
-        except (KafkaException, OSError, EOFError):
-            return False
+            await asyncio.gather(*(ask(broker, metadata.topics.values()) for broker in metadata.brokers.values()))
+        return len(served) == partitions
 
-    wait_until(f"end offsets of {partitions} partitions", serving, GIVE_UP_SECONDS, PAUSE_SECONDS)
+    wait_until(f"end offsets of {partitions} partitions", lambda: asyncio.run(serving()), GIVE_UP_SECONDS, PAUSE_SECONDS)
 
 
 def many() -> list[Workload]:
