@@ -45,7 +45,6 @@ def _describe(services: Services, topic: str, index: int) -> Steps[PartitionResp
     found = partition.describe_producers()
     if isinstance(found, ErrorCode):
         return PartitionResponse(partition_index=index, error_code=found)
-    yield len(found)
     producers = yield from in_steps(
         ProducerState(
             producer_id=producer.producer_id,

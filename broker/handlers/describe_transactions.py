@@ -42,9 +42,9 @@ def _describe(services: Services, transactional_id: str) -> TransactionState:
 
 def _topics(found: Transaction) -> list[TopicData]:
     by_topic: dict[str, list[int]] = {}
-    for topic, partition in sorted(found.partitions):
+    for topic, partition in found.partitions:
         by_topic.setdefault(topic, []).append(partition)
-    return [TopicData(topic=topic, partitions=partitions) for topic, partitions in by_topic.items()]
+    return [TopicData(topic=topic, partitions=sorted(by_topic[topic])) for topic in sorted(by_topic)]
 
 
 def on_error(body: DescribeTransactionsRequest, code: int, message: str) -> DescribeTransactionsResponse:

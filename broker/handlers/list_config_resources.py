@@ -5,8 +5,11 @@ v0 lists only client metrics, of which there are none · v1 by type (KIP-1142): 
 
 from __future__ import annotations
 
+from functools import partial
+
 from broker.errors import ErrorCode
 from broker.handlers.altering import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
+from broker.handlers.long_responses import Build, Steps, in_steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -23,7 +26,11 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, ListConfigResourcesRequest, handle, on_error, error_body)
 
 
-def handle(services: Services, request: Request, body: ListConfigResourcesRequest) -> ListConfigResourcesResponse:
+def handle(services: Services, request: Request, body: ListConfigResourcesRequest) -> Build:
+    return partial(_build, services, request, body)
+
+
+def _build(services: Services, request: Request, body: ListConfigResourcesRequest) -> Steps[ListConfigResourcesResponse]:
     if request.api_version == 0:
         return ListConfigResourcesResponse()
     wanted = set(body.resource_types) or set(_TYPES)
@@ -32,7 +39,7 @@ def handle(services: Services, request: Request, body: ListConfigResourcesReques
     image = services.broker.image
     found: list[ConfigResource] = []
     if TOPIC in wanted:
-        found += [ConfigResource(resource_name=name, resource_type=TOPIC) for name in image.topics if name != META_TOPIC]
+        found += yield from in_steps(ConfigResource(resource_name=name, resource_type=TOPIC) for name in image.topics if name != META_TOPIC)
     for kind in (BROKER, BROKER_LOGGER):
         if kind in wanted:
             found += [ConfigResource(resource_name=str(node_id), resource_type=kind) for node_id in image.brokers]

@@ -43,14 +43,11 @@ def _build(services: Services, request: Request, body: ListGroupsRequest) -> Ste
             if refused.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
                 error = refused.code  # the groups of the other coordinators are returned nevertheless
             continue
-        yield len(groups)
-        found += [
-            ListedGroup(group_id=group.group_id, protocol_type=group.protocol_type, group_state=group.state, group_type=CLASSIC)
-            for group in groups
-            if (not states or group.state.lower() in states)
-            and (not types or CLASSIC in types)
-            and (rights is None or rights.may(Operation.DESCRIBE, Resource.GROUP, group.group_id))
-        ]
+        for group in groups:
+            yield 1
+            wanted = (not states or group.state.lower() in states) and (not types or CLASSIC in types)
+            if wanted and (rights is None or rights.may(Operation.DESCRIBE, Resource.GROUP, group.group_id)):
+                found.append(ListedGroup(group_id=group.group_id, protocol_type=group.protocol_type, group_state=group.state, group_type=CLASSIC))
     return ListGroupsResponse(error_code=error, groups=found)
 
 

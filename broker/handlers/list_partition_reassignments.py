@@ -6,8 +6,10 @@ Null topics mean all. Partitions without a reassignment are left out.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from broker.errors import ErrorCode
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.metadata.image import PartitionImage, TopicImage
@@ -27,10 +29,15 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, ListPartitionReassignmentsRequest, handle, on_error, error_body)
 
 
-def handle(services: Services, request: Request, body: ListPartitionReassignmentsRequest) -> ListPartitionReassignmentsResponse:
+def handle(services: Services, request: Request, body: ListPartitionReassignmentsRequest) -> Build:
+    return partial(_build, services, body)
+
+
+def _build(services: Services, body: ListPartitionReassignmentsRequest) -> Steps[ListPartitionReassignmentsResponse]:
     topics: dict[str, OngoingTopicReassignment] = {}
     for topic, partition in _asked(services, body):
         if partition.original:
+            yield 1
             ongoing = topics.setdefault(topic.name, OngoingTopicReassignment(name=topic.name))
             ongoing.partitions.append(
                 OngoingPartitionReassignment(

@@ -12,7 +12,7 @@ from functools import partial
 from broker.coordinator.transactions.state import IDLE, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.long_responses import ELEMENTS_PER_TURN, Build, Steps
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -22,7 +22,8 @@ from broker.security.acls import Operation, Resource
 KEY = 66
 VERSIONS = (0, 2)
 
-IDS_PER_TURN = 200
+MATCH_ELEMENTS = 12
+"""Matching an id takes as long as so many elements of a response."""
 EXPRESSION_BYTES_MAX = 4096
 PROGRAM_BYTES_MAX = 1 << 20
 """Memory limit of a compiled expression. A larger one is refused as invalid."""
@@ -57,7 +58,7 @@ def _build(services: Services, request: Request, body: ListTransactionsRequest) 
 
     listed: list[TransactionState] = []
     for transaction in services.broker.transactions.list_transactions():
-        yield ELEMENTS_PER_TURN // IDS_PER_TURN
+        yield 1 if matches is None else MATCH_ELEMENTS
         if wanted(transaction):
             name, producer_id = transaction.transactional_id, transaction.producer_id
             listed.append(TransactionState(transactional_id=name, producer_id=producer_id, transaction_state=transaction.state.text))

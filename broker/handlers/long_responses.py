@@ -51,6 +51,13 @@ def advance(steps: Steps[Message]) -> Message | None:
     return None
 
 
+def respond_if_short(request: Request, steps: Steps[Message]) -> bool:
+    response = advance(steps)
+    if response is not None:
+        request.respond(response)
+    return response is not None
+
+
 class LongResponses:
     """One per node."""
 
@@ -62,13 +69,10 @@ class LongResponses:
 
     def send(self, request: Request, build: Build) -> None:
         """Respond with what `build` makes, now or later."""
-        response = advance(build())
-        if response is not None:
-            request.respond(response)
-        else:
-            self._dispatcher.start(request, self._send_long(request, build))
+        if not respond_if_short(request, build()):
+            self._dispatcher.start(request, self.send_long(request, build))
 
-    async def _send_long(self, request: Request, build: Build) -> None:
+    async def send_long(self, request: Request, build: Build) -> None:
         async with self.alone(request):
             request.reply(await self.encode(request, build()))
 
@@ -88,7 +92,7 @@ class LongResponses:
     async def encode(self, request: Request, steps: Steps[Message]) -> bytes:
         """Build and encode a response, inside `alone`. Empty if the client has disconnected."""
         size = 0
-        while not request.done:
+        while not request.connection.closed:
             await turn_of(request)
             size += ELEMENTS_PER_TURN * ELEMENT_BYTES
             response = advance(steps)

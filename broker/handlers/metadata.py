@@ -8,11 +8,13 @@ v13 top-level error. For a broker without an advertised host, the address that t
 from __future__ import annotations
 
 from collections.abc import Collection, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
-from broker.handlers.long_responses import Steps, advance
+from broker.handlers.long_responses import Steps, advance, respond_if_short
 from broker.handlers.permissions import allowed_operations, cluster_operations
 from broker.handlers.services import ZERO_ID, Services
 from broker.metadata.image import TopicImage
@@ -46,6 +48,12 @@ def route(services: Services) -> Route:
     return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, MetadataHandler(services).handle)
 
 
+class _Shared:
+    """The response that equal requests wait for."""
+
+    answer = b""
+
+
 class MetadataHandler:
     """Caches encoded responses.
 
@@ -53,13 +61,14 @@ class MetadataHandler:
     response depends on: API version, the address that the client has connected to, its rights, and the bytes of the request.
     """
 
-    __slots__ = ("_cache", "_cache_bytes", "_services", "_state")
+    __slots__ = ("_cache", "_cache_bytes", "_next", "_services", "_state")
 
     def __init__(self, services: Services) -> None:
         self._services = services
         self._state: tuple[int, int, int] = (-1, -1, -1)
         self._cache: dict[CacheKey, bytes] = {}
         self._cache_bytes = 0
+        self._next: WeakValueDictionary[CacheKey, _Shared] = WeakValueDictionary()
 
     def handle(self, request: Request) -> Coroutine[Any, Any, None] | None:
         connection = request.connection
@@ -70,40 +79,41 @@ class MetadataHandler:
             request.reply(answer)
             return None
         body, _ = MetadataRequest.decode(request.buffer, request.position, request.api_version)
-        missing = [] if request.continues else self._to_create(request.api_version, body)
+        missing = self._to_create(request, body)
         errors = {} if rights is None else self._denied(rights, body, missing)
         missing = [name for name in missing if name not in errors]
         if missing:
             return self._create_and_answer(request, body, missing, errors)
         silent = without_news(self._services.broker, self._chosen(request.api_version, body))
-        if silent:
-            return self._wait_and_answer(request, body, silent, errors)
-        response = advance(self._respond(request, body, errors))
+        response = None if silent else advance(self._respond(request, body, errors))
         if response is None:
-            return self._answer_long(request, body, errors, key)
+            return self._wait_and_answer(request, body, silent, key)
         answer = response.encode(request.api_version)
         self._remember(request, key, answer)
         request.reply(answer)
         return None
 
-    async def _answer(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> None:
-        response = advance(self._respond(request, body, errors))
-        if response is None:
-            await self._answer_long(request, body, errors, None)
-        else:
-            request.respond(response)
+    async def _wait_and_answer(self, request: Request, body: MetadataRequest, silent: Sequence[GroupId], key: CacheKey) -> None:
+        """Wait for the first leaders of `silent`, and for other long responses. Equal requests share a response that began after they arrived."""
+        responses, rights = self._services.long_responses, self._services.authorizer.rights(request.connection)
 
-    async def _answer_long(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode], key: CacheKey | None) -> None:
-        """Many clients ask at the same moment. Those that have waited get the response to the first one."""
-        responses = self._services.long_responses
+        def steps() -> Steps[MetadataResponse]:
+            return self._respond(request, body, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
+
+        await wait_for_news(self._services.broker, silent)
+        if silent and respond_if_short(request, steps()):
+            return
+        shared = self._next.setdefault(key, _Shared())
         async with responses.alone(request):
-            answer = None if key is None else self._cached(key)
-            if answer is None:
+            shared.answer = shared.answer or self._cached(key) or b""
+            if self._next.get(key) is shared:
+                del self._next[key]
+            if not shared.answer:
                 state = self._state
-                answer = await responses.encode(request, self._respond(request, body, errors))
-                if answer and key is not None and state == self._state:
-                    self._remember(request, key, answer)
-        request.reply(answer)
+                shared.answer = await responses.encode(request, steps())
+                if shared.answer and not silent and state == self._state:
+                    self._remember(request, key, shared.answer)
+        request.reply(shared.answer)
 
     def _cached(self, key: CacheKey) -> bytes | None:
         broker = self._services.broker
@@ -124,11 +134,12 @@ class MetadataHandler:
         self._cache.clear()
         self._cache_bytes = 0
 
-    def _to_create(self, version: int, body: MetadataRequest) -> list[str]:
+    def _to_create(self, request: Request, body: MetadataRequest) -> list[str]:
         """Valid names of requested topics that do not exist and may be created."""
         if (
             not body.topics
-            or (version >= 4 and not body.allow_auto_topic_creation)
+            or request.continues
+            or (request.api_version >= 4 and not body.allow_auto_topic_creation)
             or not self._services.broker.settings.get("auto.create.topics.enable")
         ):
             return []
@@ -154,10 +165,6 @@ class MetadataHandler:
         asked = (self._services.topic(one.topic_id if one.name is None else one.name) for one in _distinct(body.topics or ()))
         return (topic for topic in asked if topic is not None)
 
-    async def _wait_and_answer(self, request: Request, body: MetadataRequest, silent: Sequence[GroupId], errors: dict[str, ErrorCode]) -> None:
-        await wait_for_news(self._services.broker, silent)
-        await self._answer(request, body, errors)
-
     async def _create_and_answer(self, request: Request, body: MetadataRequest, names: list[str], denied: dict[str, ErrorCode]) -> None:
         """Create topics. Those without leaders yet are returned with an error, as in Kafka, so that clients retry."""
         broker = self._services.broker
@@ -175,7 +182,9 @@ class MetadataHandler:
         # Temporary errors all become LEADER_NOT_AVAILABLE, which every client retries.
         lasting = (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.INVALID_PARTITIONS, ErrorCode.POLICY_VIOLATION)
         shown = {name: error if error in lasting else ErrorCode.LEADER_NOT_AVAILABLE for name, error in errors.items() if name not in led}
-        await self._answer(request, body, shown | denied)
+        build = partial(self._respond, request, body, shown | denied)
+        if not respond_if_short(request, build()):
+            await self._services.long_responses.send_long(request, build)
 
     def _respond(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> Steps[MetadataResponse]:
         services = self._services
@@ -192,6 +201,7 @@ class MetadataHandler:
             topics.append(described)
         if body.include_topic_authorized_operations:
             for topic in topics:
+                yield 1
                 if not topic.error_code:
                     topic.topic_authorized_operations = allowed_operations(rights, Resource.TOPIC, topic.name or "")
         image, brokers = services.broker.image, []

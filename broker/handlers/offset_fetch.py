@@ -36,7 +36,7 @@ FIRST_VERSION_TOPIC_ID = 10
 
 
 def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, OffsetFetchRequest, handle, on_error, pipelined=True)
+    return callback_route(services, KEY, VERSIONS, OffsetFetchRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: OffsetFetchRequest, reply: Reply) -> None:

@@ -16,11 +16,11 @@ from broker.handlers.permissions import RULES, Access, Finish, OnError
 from broker.handlers.services import Services
 from broker.network.request import ErrorBody, Handler, Request, Route
 from broker.protocol.api_keys import APIS
-from broker.protocol.message import Message
+from broker.protocol.message import Message, Structure
 from wal.errors import check
 
 LIST_MAX = 5_000
-"""A response with a longer list is encoded on a thread. It would take more than 10 ms on the event loop."""
+"""A response with more list elements is encoded on a thread. It would take more than 10 ms on the event loop."""
 
 Body = TypeVar("Body", bound=Message)
 Reply = Callable[[Message | Build], None]
@@ -144,12 +144,16 @@ async def _finish(request: Request, pending: Coroutine[Any, Any, Message], finis
     response = await pending
     if finish is not None:
         response = finish(response)
-    if _longest_list(response) > LIST_MAX:
+    if _elements(response) > LIST_MAX:
         request.reply(await asyncio.get_running_loop().run_in_executor(None, response.encode, request.api_version))
     else:
         request.reply(response.encode(request.api_version))
 
 
-def _longest_list(response: Message) -> int:
-    names: tuple[str, ...] = type(response).__slots__
-    return max((len(field) for field in (getattr(response, name) for name in names) if isinstance(field, list)), default=0)
+def _elements(structure: Structure, depth: int = 2) -> int:
+    """Elements in the lists of `structure`, and in their lists. Exact up to LIST_MAX."""
+    lists = [field for name in type(structure).__slots__ if isinstance(field := getattr(structure, name), list)]
+    count = sum(map(len, lists))
+    if depth > 1 and count <= LIST_MAX:
+        count += sum(_elements(item, depth - 1) for items in lists for item in items if isinstance(item, Structure))
+    return count

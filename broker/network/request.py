@@ -56,6 +56,9 @@ class ClientConnection(Protocol):
     def completed(self, request: Request) -> None:
         """`request` has ended."""
 
+    @property
+    def closed(self) -> bool: ...
+
     def used(self, elapsed_ns: int, now_ns: int, administrative: bool) -> None:
         """A request has held the event loop for `elapsed_ns`, until `now_ns`."""
 

@@ -5,7 +5,7 @@ Handlers call it on the loop thread. `append` and `read` return at once and call
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from broker.errors import ErrorCode
@@ -88,7 +88,7 @@ class Partition(Protocol):
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None:
         """End a producer's transaction on this partition. Calls `done` once, with NONE when the marker is committed."""
 
-    def describe_producers(self) -> Sequence[ProducerDescription] | ErrorCode:
+    def describe_producers(self) -> Iterable[ProducerDescription] | ErrorCode:
         """Return all known producers, as committed."""
 
     def read(

@@ -7,7 +7,7 @@ by wall clock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
@@ -381,7 +381,7 @@ class Partition:
         """Call `then` when it is known whether this partition belongs to the transaction of `producer` = (id, epoch)."""
         self._gate.enter(transactional_id, producer, add, then)
 
-    def describe_producers(self) -> Sequence[ProducerDescription] | ErrorCode:
+    def describe_producers(self) -> Iterable[ProducerDescription] | ErrorCode:
         error = self._reader.fenced(-1)
         return self._producers.describe() if error is ErrorCode.NONE else error
 

@@ -7,7 +7,7 @@ because it serves only after everything before its no-op is applied. No clock, n
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
@@ -109,13 +109,11 @@ class ProducerTable:
         """Return the producer's newest state, including what is appended but not applied."""
         return self.overlay.get(producer_id) or self.applied.get(producer_id)
 
-    def describe(self) -> list[ProducerDescription]:
-        """Return all producers, as applied."""
-        found: list[ProducerDescription] = []
-        for producer_id, entry in self.applied.items():
+    def describe(self) -> Iterator[ProducerDescription]:
+        """All producers, as applied. The result may be read in several turns of the event loop."""
+        for producer_id, entry in dict(self.applied).items():
             sequence, timestamp = (entry.batches[-1].last_sequence, entry.batches[-1].timestamp) if entry.batches else (-1, -1)
-            found.append(ProducerDescription(producer_id, entry.epoch, sequence, timestamp, entry.coordinator_epoch, entry.first_offset))
-        return found
+            yield ProducerDescription(producer_id, entry.epoch, sequence, timestamp, entry.coordinator_epoch, entry.first_offset)
 
     def is_open(self, producer_id: int, epoch: int) -> bool:
         """Whether the producer has an open transaction here in this epoch."""

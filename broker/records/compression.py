@@ -44,7 +44,10 @@ _LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x40\x82"  # version 1, independent blocks o
 _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_UNCOMPRESSED = 0x80000000
 _PIECE_BYTES = 256 * 1024
-_ZSTD_STEP_BYTES = 512
+_ZSTD_STEP_BYTES_MIN, _ZSTD_STEP_BYTES_MAX = 16, 512
+_ZSTD_WINDOW_BYTES = 64 * 1024 * 1024
+STREAMS_MAX = 100
+"""Of gzip or zstd in one batch. Clients send one; each further one costs a copy of the rest."""
 LZ4_LEVEL_DEFAULT = 9
 ZSTD_LEVEL_DEFAULT = 3
 _MIN_BUFFER_BYTES = 64 * 1024
@@ -78,7 +81,9 @@ def _gunzip(data: Buffer, max_bytes: int) -> bytes:
     pieces: list[bytes] = []
     total = 0
     rest: Buffer = data
-    while rest:
+    for _ in range(STREAMS_MAX):
+        if not rest:
+            return b"".join(pieces)
         stream = zlib.decompressobj(wbits=31)
         while not stream.eof:
             piece = stream.decompress(rest, min(_PIECE_BYTES, max_bytes - total + 1))
@@ -90,7 +95,7 @@ def _gunzip(data: Buffer, max_bytes: int) -> bytes:
             pieces.append(piece)
             rest = stream.unconsumed_tail
         rest = stream.unused_data
-    return b"".join(pieces)
+    raise CompressionError(f"batch has {STREAMS_MAX} or more gzip streams")
 
 
 def _unsnappy(data: memoryview, max_bytes: int) -> Buffer:
@@ -139,26 +144,29 @@ def _unlz4(data: Buffer, max_bytes: int) -> memoryview:
 
 
 def _unzstd(data: Buffer, max_bytes: int) -> bytes:
-    """Fed in small pieces: four compressed bytes give at most one block of 128 KiB, so one step exceeds the limit by at most 16 MiB."""
-    factory = zstandard.ZstdDecompressor(max_window_size=1 << max(20, (max_bytes - 1).bit_length()))
+    """Fed in small pieces: four compressed bytes give at most one block of 128 KiB, so one step exceeds the limit by at most 512 KiB."""
+    factory = zstandard.ZstdDecompressor(max_window_size=max(_ZSTD_WINDOW_BYTES, 1 << (max_bytes - 1).bit_length()))
     pieces: list[bytes] = []
     total = 0
     rest: Buffer = data
-    while rest:
+    for _ in range(STREAMS_MAX):
+        if not rest:
+            return b"".join(pieces)
         stream = factory.decompressobj()
         view = memoryview(rest)
         position = 0
         while not stream.eof:
             if position >= len(view):
                 raise CompressionError("zstd stream is truncated")
-            piece = stream.decompress(view[position : position + _ZSTD_STEP_BYTES])
-            position += _ZSTD_STEP_BYTES
+            step = min(max((max_bytes - total) >> 15, _ZSTD_STEP_BYTES_MIN), _ZSTD_STEP_BYTES_MAX)
+            piece = stream.decompress(view[position : position + step])
+            position += step
             total += len(piece)
             if total > max_bytes:
                 raise _too_large(max_bytes)
             pieces.append(piece)
         rest = b"".join((stream.unused_data, view[position:]))
-    return b"".join(pieces)
+    raise CompressionError(f"batch has {STREAMS_MAX} or more zstd streams")
 
 
 def compress(codec: int, data: Buffer, level: int | None = None) -> Buffer:

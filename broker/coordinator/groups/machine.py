@@ -6,8 +6,9 @@ replays records. Operations run through the shard, in order per group, and retur
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
@@ -249,15 +250,17 @@ class GroupsMachine:
         if error is not ErrorCode.NONE:
             raise KafkaError(error)
 
-    def list_groups(self) -> list[GroupListing]:
-        """Raises KafkaError if this coordinator may not respond."""
+    def list_groups(self) -> Iterator[GroupListing]:
+        """The result may be read in several turns of the event loop. Raises KafkaError if this coordinator may not respond."""
         self._check_serving()
-        led = self.rebalancer.groups
-        found = [GroupListing(group_id, group.protocol_type or "", group.state.value) for group_id, group in led.items()]
-        for group_id, entry in self.state.entries.items():
-            if group_id not in led:  # it has no members
-                found.append(GroupListing(group_id, entry.group.protocol_type if entry.group is not None else "", GroupState.EMPTY.value))
-        return found
+        led, stored = self.rebalancer.groups.copy(), self.state.entries.copy()
+        with_members = (GroupListing(group_id, group.protocol_type or "", group.state.value) for group_id, group in led.items())
+        empty = (
+            GroupListing(group_id, entry.group.protocol_type if entry.group is not None else "", GroupState.EMPTY.value)
+            for group_id, entry in stored.items()
+            if group_id not in led
+        )
+        return chain(with_members, empty)
 
     def describe(self, group_id: str) -> GroupDescription | None:
         """Return None if the group does not exist. Raises KafkaError if this coordinator may not respond."""

@@ -6,9 +6,9 @@ This is the asyncio side of the package. Calls to other nodes run as background 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.transactions.markers import MarkerPartition, MarkerReceiver, SenderParts
@@ -26,6 +26,8 @@ from wal.entry import GroupId
 
 CALL_TIMEOUT_MS = 3_000
 EXISTS_TIMEOUT_MS = 3_000
+
+Result = TypeVar("Result")
 
 
 class NodeContext(NamedTuple):
@@ -69,17 +71,9 @@ class TransactionCalls:
     def send(self, node: int, method: str, payload: bytes, reply: Reply) -> None:
         """Implements `broker.coordinator.transactions.wire.Send`."""
         if node != self._node_id:
-            self._tasks.spawn(self._call(node, method, payload, reply))
+            self._tasks.spawn(_then(partial(self._links.call, node, method, payload, CALL_TIMEOUT_MS), reply))
         else:
             self.service.serve(node, method, payload, reply)
-
-    async def _call(self, node: int, method: str, payload: bytes, reply: Reply) -> None:
-        try:
-            answer = await self._links.call(node, method, payload, CALL_TIMEOUT_MS)
-        except OSError:
-            reply(None)
-            return
-        reply(answer)
 
     async def _serve(self, method: str, sender: int, payload: bytes) -> bytes:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -87,30 +81,27 @@ class TransactionCalls:
         return await future
 
     def _topic_exists(self, name: str, done: Callable[[bool | None], None]) -> None:
-        self._tasks.spawn(self._check_topic(name, done))
+        self._tasks.spawn(_then(partial(self._check_topic, name), done))
 
-    async def _check_topic(self, name: str, done: Callable[[bool | None], None]) -> None:
+    async def _check_topic(self, name: str) -> bool | None:
         """Ask the controller whether the topic exists. Unlike our image, its committed metadata is never old."""
-        try:
-            result = (await self._controller.create_topics([NewTopic(name, 1, 1)], EXISTS_TIMEOUT_MS, True))[0]
-        except KafkaError:
-            done(None)
-            return
-        if result.error == ErrorCode.TOPIC_ALREADY_EXISTS:
-            done(True)
-        else:
-            done(False if result.error == ErrorCode.NONE else None)
+        result = (await self._controller.create_topics([NewTopic(name, 1, 1)], EXISTS_TIMEOUT_MS, True))[0]
+        return {ErrorCode.TOPIC_ALREADY_EXISTS: True, ErrorCode.NONE: False}.get(result.error)
 
     def _allocate(self, done: Callable[[int | None], None]) -> None:
-        self._tasks.spawn(self._allocate_id(done))
+        self._tasks.spawn(_then(self._controller.allocate_producer_id, done))
 
-    async def _allocate_id(self, done: Callable[[int | None], None]) -> None:
-        try:
-            producer_id = await self._controller.allocate_producer_id()
-        except KafkaError:
-            done(None)
-            return
-        done(producer_id)
+
+async def _then(call: Callable[[], Awaitable[Result]], done: Callable[[Result | None], None]) -> None:
+    """Pass the result to `done`, or None after any error. The caller would otherwise wait for ever."""
+    try:
+        result = await call()
+    except Exception as error:
+        done(None)
+        if not isinstance(error, OSError | KafkaError):
+            raise
+    else:
+        done(result)
 
 
 def _complete(future: asyncio.Future[bytes], answer: bytes) -> None:

@@ -87,13 +87,19 @@ async def test_all_producers_of_a_partition(world: World, monkeypatch: pytest.Mo
     assert second.error_code == ErrorCode.REQUEST_TIMED_OUT
 
 
-async def test_metadata_of_many_partitions_is_built_once_for_all_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metadata_of_many_partitions_is_shared_by_waiting_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     world, encoded = World(), []
     world.broker.add_topic("wide", MANY)
-    monkeypatch.setattr(long_responses, "encode_and_discard", lambda message, version: encoded.append(version) or message.encode(version))
+
+    def encode(message: Message, version: int) -> bytes:
+        encoded.append(version)
+        world.broker.add_topic(f"meanwhile-{len(encoded)}", 1)
+        return message.encode(version)
+
+    monkeypatch.setattr(long_responses, "encode_and_discard", encode)
     responses = await asyncio.gather(*(answered_later(world.client(), ALL_TOPICS, metadata.MetadataResponse, 9) for _ in range(3)))
     assert [len(response.topics[0].partitions) for response in responses] == [MANY] * 3
-    assert encoded == [9]
+    assert encoded == [9, 9]  # for the first client, and for those that arrived meanwhile
 
 
 async def test_metadata_that_changes_while_it_is_built_is_not_cached() -> None:
@@ -106,3 +112,16 @@ async def test_metadata_that_changes_while_it_is_built_is_not_cached() -> None:
         await asyncio.sleep(0)
     world.broker.add_topic("new", 1)
     assert len((await world.client().acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == 2
+
+
+async def test_a_right_that_ends_while_the_request_waits_is_not_used() -> None:
+    world = World()
+    world.broker.add_topic("wide", MANY)
+    world.enforce(**{"allow.everyone.if.no.acl.found": "true"})
+    request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name="wide")])
+    client = world.client("ann")
+    client.send(3, 9, request.encode(9))
+    world.enforce()
+    await until(client.answers)
+    (topic,) = (await world.client("ann").acall(request, metadata.MetadataResponse, 9)).topics
+    assert topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED

@@ -1,0 +1,44 @@
+"""Small compressed batches do not buy much work."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+import pytest
+import zstandard
+
+from broker.errors import KafkaError
+from broker.records import expansion
+from broker.records.compression import STREAMS_MAX, Codec, CompressionError, compress, decompress
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def used_up(monkeypatch: pytest.MonkeyPatch) -> expansion.ExpansionLimit:
+    monkeypatch.setattr(expansion, "SAVED_BYTES_MAX", 0)
+    return expansion.ExpansionLimit()
+
+
+def test_a_small_zstd_stream_may_declare_a_large_window(used_up: expansion.ExpansionLimit) -> None:
+    stream = zstandard.ZstdCompressor().compressobj()
+    data = stream.compress(b"records") + stream.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK) + stream.flush()
+    assert zstandard.get_frame_parameters(data).window_size > MIB
+    assert used_up.decompress(0, Codec.ZSTD, data, 64 * MIB) == b"records"
+
+
+def test_little_is_decompressed_beyond_the_limit(used_up: expansion.ExpansionLimit) -> None:
+    bomb = compress(Codec.ZSTD, bytes(16 * MIB))
+    tracemalloc.start()
+    try:
+        with pytest.raises(KafkaError, match="highly compressed"):
+            used_up.decompress(0, Codec.ZSTD, bomb, 64 * MIB)
+        assert tracemalloc.get_traced_memory()[1] < 2 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.ZSTD])
+def test_a_batch_has_few_streams(codec: Codec) -> None:
+    with pytest.raises(CompressionError, match="streams"):
+        decompress(codec, bytes(compress(codec, b"")) * STREAMS_MAX, MIB)
