@@ -12,8 +12,9 @@ from broker.partition.cleaning.helper import serve
 from broker.version import VERSION
 from cli import collector
 from cli.exits import Exit, StartError
-from cli.pace import paced
+from cli.pace import PacedFileSystem, paced
 from cli.parent import signal_when_parent_ends
+from wal.faults import file_system
 
 NICENESS = 10
 """Clients come first, but the pass still gets a tenth of a busy processor."""
@@ -29,10 +30,13 @@ def run(node: int, version: str) -> int:
     if version != VERSION:  # its files may have another format
         raise StartError(Exit.USAGE, f"cannot compact logs: version {VERSION} is installed, but the node runs version {version}: restart the node")
     os.nice(NICENESS)
+    with suppress(OSError):  # where Linux shares the processor among sessions first, the line above only puts it behind its own node
+        os.setsid()
+        Path("/proc/self/autogroup").write_text(str(NICENESS))
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
     collector.resume()
     # With PYTHONUNBUFFERED, `sys.stdout` would drop the rest of a write that a signal interrupts.
     with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced() as pace:
-        serve(sys.stdin.buffer, sink, pace.allow)
+        serve(sys.stdin.buffer, sink, PacedFileSystem(file_system(), pace), pace.allow)
     return Exit.OK

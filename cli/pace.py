@@ -13,7 +13,10 @@ from contextlib import contextmanager
 
 import psutil
 
+from wal.filesystem import RealFile, RealFileSystem
+
 WORK_S, REST_S = 0.0003, 0.002
+READ_BYTES = 128 * 1024
 CHECK_INTERVAL_S = 0.5
 BUSY_CORES_MIN = 0.35
 SPARE_CORES = 2
@@ -34,7 +37,7 @@ class Pace:
         self._foreground = foreground
         self._used_s = foreground()
         self._began_s = self._until_s = self._checked_s = now_s
-        self._busy = False
+        self._busy = self.slow = False
 
     def allow(self, seconds: float) -> None:
         """Allow rests in the first `seconds` of the work."""
@@ -46,7 +49,37 @@ class Pace:
             used_s = self._foreground()
             self._busy = used_s - self._used_s > self._busy_cores * (now_s - self._checked_s)
             self._used_s, self._checked_s = used_s, now_s
-        return (REST_S, WORK_S) if self._busy and now_s < self._until_s else (0.0, CHECK_INTERVAL_S)
+        self.slow = self._busy and now_s < self._until_s
+        return (REST_S, WORK_S) if self.slow else (0.0, CHECK_INTERVAL_S)
+
+
+class PacedFile(RealFile):
+    """Reads in small pieces and not ahead while the work is slowed down: an fsync waits for the reads that the disk has begun."""
+
+    __slots__ = ("_pace",)
+
+    def __init__(self, file: RealFile, pace: Pace) -> None:
+        super().__init__(file.fd, file.path, file.direct)
+        self._pace = pace
+
+    def pread(self, length: int, position: int) -> bytes:
+        slow, read, end = self._pace.slow, super().pread, position + length
+        os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM if slow else os.POSIX_FADV_NORMAL)
+        if not slow:
+            return read(length, position)
+        return b"".join([read(min(READ_BYTES, end - start), start) for start in range(position, end, READ_BYTES)])
+
+
+class PacedFileSystem(RealFileSystem):
+    """Opens files for reading as `PacedFile`, and the others with `writing`."""
+
+    def __init__(self, writing: RealFileSystem, pace: Pace) -> None:
+        self._writing = writing
+        self._pace = pace
+
+    def open(self, path: str, *, write: bool = False, create: bool = False, direct: bool = False) -> RealFile:
+        file = self._writing.open(path, write=write, create=create, direct=direct)
+        return file if write else PacedFile(file, self._pace)
 
 
 @contextmanager

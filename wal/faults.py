@@ -21,7 +21,7 @@ import time
 from typing import NamedTuple
 
 from wal.entry import Buffer
-from wal.filesystem import FileSystem, RealFile, RealFileSystem
+from wal.filesystem import RealFile, RealFileSystem
 from wal.journal import PIECE_BYTES
 
 log = logging.getLogger("chronik_server")
@@ -110,7 +110,7 @@ class FaultyFileSystem(RealFileSystem):
         return real if injected is None else min(real, injected)
 
 
-def file_system() -> FileSystem:
+def file_system() -> RealFileSystem:
     """The real file system, or the one with faults when `CHRONIK_TEST_FAULTS` is set."""
     path = os.environ.get(ENVIRONMENT)
     if not path:

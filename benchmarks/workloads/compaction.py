@@ -15,7 +15,7 @@ from benchmarks.workloads.base import Values, Workload, medians, needs
 RECORDS, KEYS, RECORD_BYTES = 10_000_000, 100_000, 100
 SEGMENTS = 20
 """Of each log. The last one is not compacted."""
-ROUNDS = 3
+ROUNDS, READ_ROUNDS = 3, 9
 STATE_KEYS = 5_000_000
 PRODUCER_ROUNDS, QUIET_PERIODS, PERIODS_MAX = 2, 4, 100
 PRODUCER_RATE = 200
@@ -66,7 +66,7 @@ def speed(context: Context) -> Values:
 
 
 def producers(context: Context) -> Values:
-    """Latency of a topic with three replicas before and during the compaction of `speed`, and the time that it takes then. Medians."""
+    """Latency of a topic with three replicas without and during the compaction of `speed`, and the time that it takes then. Medians."""
     context.configure("", log_cleaner_backoff_ms="200")
     target = context.create_topic(6)
     topics = [fill(context, context.amount(RECORDS)) for _ in range(PRODUCER_ROUNDS)]
@@ -89,11 +89,11 @@ def producers(context: Context) -> Values:
         else:
             raise WorkloadError(f"the compaction of {topic} does not end")
         rounds.append({"seconds": context.system.compactions(topic)[0]})
-    return medians(rounds)
+    return medians(rounds + [measure("") for _ in range(QUIET_PERIODS)])
 
 
 def restore(context: Context) -> Values:
-    """Read a state of which every second key was updated and compacted, in turn with an ordinary topic of as many records. Medians of ROUNDS."""
+    """Read a state of which every second key was updated and compacted, in turn with an ordinary topic of as many records. Medians."""
     context.configure("", log_cleaner_backoff_ms="200")
     keys = context.amount(STATE_KEYS)
     state, ordinary = context.create_topic(1, 1, waiting_for_compaction(keys)), context.create_topic(1, 1)
@@ -106,7 +106,7 @@ def restore(context: Context) -> Values:
         return len(done.outputs[0]), done.seconds
 
     wait_until(f"all passes over {state}", lambda: keys <= read(state)[0] <= keys * (1 + 1 / SEGMENTS), 600, 5)
-    turns = (("records_per_s", state), ("records_per_s_ordinary", ordinary)) * ROUNDS
+    turns = (("records_per_s", state), ("records_per_s_ordinary", ordinary)) * READ_ROUNDS
     return medians([{name: truediv(*read(topic))} for name, topic in turns])
 
 

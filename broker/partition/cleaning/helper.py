@@ -18,7 +18,6 @@ from broker.partition.cleaning.compaction import Plan
 from broker.partition.cleaning.work import SegmentCleaner, Steps
 from broker.records.reader import newest_timestamp
 from wal.errors import DamageError, DiskFullError, InvariantError, TemporaryError
-from wal.faults import file_system
 from wal.filesystem import FileSystem
 from wal.rewriting import STEP_BYTES, Order, RewriteJob, ScanJob
 
@@ -128,13 +127,13 @@ class Helper:
         return Rewritten(job.result(), cleaner.settled(), list(self._warnings))
 
 
-def serve(source: BinaryIO, sink: BinaryIO, allow_rests: Callable[[float], None]) -> None:
+def serve(source: BinaryIO, sink: BinaryIO, fs: FileSystem, allow_rests: Callable[[float], None]) -> None:
     """Answer requests until the node closes `source`."""
 
     def send(message: bytes = b"") -> None:
         sink.write(frame(message))
         sink.flush()
 
-    helper = Helper(file_system(), send, allow_rests)
+    helper = Helper(fs, send, allow_rests)
     while message := receive(source):
         send(helper.answer(message))

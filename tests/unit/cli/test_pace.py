@@ -1,12 +1,16 @@
 """Rests of background work."""
 
+import os
 import subprocess
 import sys
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
-from cli.pace import Pace
+from cli.pace import READ_BYTES, Pace, PacedFileSystem
 from tests.processes import ROOT
+from wal.filesystem import RealFileSystem
 
 
 @pytest.mark.parametrize(("cores", "busy", "rests"), [(1, 0.1, False), (2, 0.1, False), (2, 0.7, True), (8, 5.0, False), (8, 7.0, True)])
@@ -37,3 +41,15 @@ def test_rests_interrupt_a_process_without_disturbing_its_pipes() -> None:
     data = bytes(range(256)) * 20_000
     done = subprocess.run([sys.executable, "-E", "-c", program], cwd=ROOT, input=data, capture_output=True, check=True, timeout=60)
     assert done.stdout == data
+
+
+@pytest.mark.parametrize("slow", [False, True])
+def test_slow_work_reads_in_small_pieces(slow: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data, pace, read, lengths = os.urandom(3 * READ_BYTES), Pace(2, float, 0), os.pread, []
+    (tmp_path / "segment").write_bytes(data)
+    monkeypatch.setattr(os, "pread", lambda fd, length, position: lengths.append(length) or read(fd, length, position))
+    pace.slow = slow
+    with closing(PacedFileSystem(RealFileSystem(), pace).open(str(tmp_path / "segment"))) as file:
+        assert file.pread(len(data) - 9, 7) == data[7:-2]
+        assert file.pread(5 * READ_BYTES, 7) == data[7:]
+    assert (max(lengths) == READ_BYTES) is slow

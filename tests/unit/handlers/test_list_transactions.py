@@ -83,8 +83,8 @@ async def test_listing_many_ids_does_not_block_the_event_loop(pattern: str | Non
             await asyncio.sleep(0)
 
     counting = asyncio.ensure_future(count())
-    world = world_with(*(f"{number}" + "a" * 200 for number in range(1000)))
+    world = world_with(*(f"{number}" + "a" * 200 for number in range(3000)))
     error, found = await ask(world, transactional_id_pattern=pattern)
-    assert (error, len(found)) == (0, 0 if pattern else 1000)
+    assert (error, len(found)) == (0, 0 if pattern else 3000)
     counting.cancel()
     assert turns > 4
