@@ -154,6 +154,7 @@ def translate() -> list[Extension]:
     found = mypycify([*options, *files], opt_level="2", debug_level="0", multi_file=True, group_name="chronik")
     for extension in found:
         extension.name = f"{BELOW}.{extension.name}"  # beside its source; the code inside keeps the name under which the broker imports it
+        extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden", "-fno-plt"]  # direct calls between the C files
     return found
 
 
