@@ -6,7 +6,8 @@ The partitions have one replica, because one broker cannot hold more. Needs root
 A single broker, in a cluster of its own, is measured at the same time as the others. So both get cores of the same speed, which on a shared
 machine changes from second to second, and with the number of processes that use a core's cache.
 
-A tenth of a core stands for a core that is ten times slower. Heartbeats are as much rarer, so that they take the same part of it as of a whole core.
+A tenth of a core stands for a core that is ten times slower. Heartbeats, pings and health reports are as much rarer, so that they take
+the same part of it as of a whole core.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ COLOURS = {"chronik": "#1f6f8b", "kafka": "#d9822b"}
 
 
 class Workers(Chronik):
-    """One node with a worker for each broker. Its Raft timers and keep-alive interval are `slower` times as long as usual."""
+    """One node with a worker for each broker. Its Raft timers and intervals of pings and health reports are `slower` times as long as usual."""
 
     def __init__(self, children: Children, slower: float) -> None:
         super().__init__(children)
@@ -69,6 +70,7 @@ class Workers(Chronik):
             "CHRONIK_WORKERS_FIRST_PORT": str(free_base(range(3 * self.nodes))),
             "CHRONIK_CLUSTER_RAFT_HEARTBEAT_INTERVAL_MS": str(int(usual.heartbeat_interval_ms * self._slower)),
             "CHRONIK_CLUSTER_NETWORK_KEEPALIVE_INTERVAL_MS": str(int(NetworkConfig().keepalive_interval_ms * self._slower)),
+            "CHRONIK_CLUSTER_NETWORK_REPORT_INTERVAL_MS": str(int(NetworkConfig().report_interval_ms * self._slower)),
             "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": str(int(usual.election_timeout_ms * self._slower)),
         }
 

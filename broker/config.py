@@ -67,6 +67,7 @@ class NetworkConfig:
     install_snapshot_timeout_s: int = 300
     keepalive_interval_ms: int = 10_000
     keepalive_timeout_ms: int = 5_000
+    report_interval_ms: int = 2_000
     tls: TlsConfig | None = None
 
 

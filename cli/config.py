@@ -395,6 +395,7 @@ def node_config(settings: Settings) -> NodeConfig:
             install_snapshot_timeout_s=settings.number(f"cluster.{'network' if network_section else 'raft'}.install_snapshot_timeout_secs"),
             keepalive_interval_ms=settings.number("cluster.network.keepalive_interval_ms"),
             keepalive_timeout_ms=settings.number("cluster.network.keepalive_timeout_ms"),
+            report_interval_ms=settings.number("cluster.network.report_interval_ms"),
             tls=TlsConfig(*map(settings.text, NODE_TLS_KEYS)) if settings.text(NODE_TLS_KEYS[0]) else None,
         ),
         kafka=dict(settings.kafka),

@@ -202,6 +202,14 @@ _DEFINITIONS = (
     ),
     Key("cluster.network.keepalive_interval_ms", Kind.INT, _NETWORK.keepalive_interval_ms, "Time between keep-alive pings.", 100, 3_600_000),
     Key(
+        "cluster.network.report_interval_ms",
+        Kind.INT,
+        _NETWORK.report_interval_ms,
+        "Nodes ask each other for their health so often; in large clusters up to five times rarer.",
+        500,
+        60_000,
+    ),
+    Key(
         "cluster.network.keepalive_timeout_ms",
         Kind.INT,
         _NETWORK.keepalive_timeout_ms,

@@ -22,7 +22,7 @@ from raft.core.core import CoreLimits, RaftCore, Role
 from raft.elections import Elections
 from raft.flushing import Flushing
 from raft.group import GroupOwner, RaftGroup
-from raft.peer import Timing
+from raft.peer import FEW_PEERS, Timing
 from raft.post import Post
 from raft.receiving import Receiving
 from raft.sessions import Sessions
@@ -317,8 +317,9 @@ class Driver:
         for group in self.catching_up.retry():
             if not group.closed:
                 self._process_now(group)
+        few, recent_ms = len(self.peers) <= FEW_PEERS, now - self._timing.rare_beat_delay - self._timing.beat_interval // 2
         for peer in list(self.peers.values()):
-            if peer.out[Lane.CONTROL]:
+            if peer.out[Lane.CONTROL] and (few or peer.beat_ms <= recent_ms or peer.needs_every_beat()):
                 self.post.beat(peer)
             self.elections.check_peer(peer, now)
 

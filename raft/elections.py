@@ -17,7 +17,7 @@ from raft.core.core import Role
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
-from raft.peer import NEVER, Peer
+from raft.peer import FEW_PEERS, NEVER, Peer
 from raft.post import Post
 from raft.timers import TimerKind
 from wal.entry import META_GROUP, GroupId
@@ -130,7 +130,8 @@ class Elections:
         timeout = self._timing.election_timeout_min
         if peer.into[Lane.CONTROL]:
             silence = now - peer.heard_ms
-            if silence > self._timing.suspect_after and not peer.suspected:
+            delay = 0 if peer.following or len(self._context.peers) <= FEW_PEERS else self._timing.rare_beat_delay
+            if silence > self._timing.suspect_after + delay and not peer.suspected:
                 peer.suspected = True
                 self._on_peer_silent(peer.node, True)
             if silence > timeout and peer.following:

@@ -19,6 +19,8 @@ from wal.entry import GroupId
 
 NEVER = -1
 BEATS_REMEMBERED = 256
+FEW_PEERS = 2
+"""With more, only those that follow one of our groups get every heartbeat."""
 
 
 class Timing(NamedTuple):
@@ -38,6 +40,11 @@ class Timing(NamedTuple):
         return min(6 * self.beat_interval, self.election_timeout_min // 2)
 
     @property
+    def rare_beat_delay(self) -> int:
+        """How much later than usual a peer that follows none of our groups may get a heartbeat (docs/adr/0061)."""
+        return max(self.suspect_after // 2 - self.beat_interval, 0)
+
+    @property
     def lease(self) -> int:
         """Duration of a leader's lease, from the sending time of the confirmed heartbeat. Shorter than any election timeout."""
         return self.election_timeout_min - self.lease_margin
@@ -55,6 +62,7 @@ class Peer:
         "agreed",
         "answers",
         "beat",
+        "beat_ms",
         "beat_to_answer",
         "beats",
         "carried",
@@ -91,6 +99,7 @@ class Peer:
         self.reading_bytes = 0  # upper limit of the entries that are being read from disk for this peer
         self.news: dict[GroupId, LeaderNews] = {}
         self.beat = 0
+        self.beat_ms = NEVER  # when it was sent
         self.beats: deque[tuple[int, int]] = deque(maxlen=BEATS_REMEMBERED)
         self.beat_to_answer = 0
         self.acked_ms = NEVER
@@ -109,9 +118,14 @@ class Peer:
         self.silent = True  # no response to our heartbeats within the election timeout
         self.suspected = False  # connected, but no heartbeat for a while
 
+    def needs_every_beat(self) -> bool:
+        """Whether the peer follows one of our groups, has to hear something, or has not responded lately."""
+        return bool(self.agreed or self.news or self.requests[Lane.CONTROL]) or self.silent or self.acked_ms == NEVER
+
     def next_beat(self, now_ms: int) -> int:
         """Return the number of a new heartbeat."""
         self.beat += 1
+        self.beat_ms = now_ms
         self.beats.append((self.beat, now_ms))
         return self.beat
 

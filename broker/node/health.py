@@ -56,7 +56,9 @@ class Health:
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self.replacement: Replacement | None = None  # while the node serves
-        self.neighbours = Neighbours(base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report)
+        self.neighbours = Neighbours(
+            base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report, base.config.network.report_interval_ms
+        )
 
     def run(self, now_ms: int) -> None:
         """Watch the disk and the other nodes, and log problems. Called about twice a second."""

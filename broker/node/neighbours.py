@@ -18,10 +18,8 @@ from raft.api import Clock
 
 METHOD_REPORT = "node.report"
 CALL_TIMEOUT_MS = 1_000
-ASK_EVERY_MS = 2_000
-MS_PER_PEER = 1_000
+PEERS_PER_INTERVAL, INTERVALS_MAX = 2, 5
 """In a larger cluster, nodes that have nothing to report are asked less often. The calls would grow with the square of its size."""
-ASK_EVERY_MS_MAX = 10_000
 REPORT_VALID_MS = 8_000
 """After the next report was due."""
 
@@ -75,7 +73,7 @@ _decoder = msgspec.msgpack.Decoder(NodeReport)
 
 
 class Neighbours:
-    """`alive()`: this node and the peers that respond. `addresses()`: all other nodes. `own()`: the report of this node."""
+    """`alive()`: this node and the peers that respond. `own()`: the report of this node."""
 
     def __init__(
         self,
@@ -85,7 +83,9 @@ class Neighbours:
         wall_time_ms: Callable[[], int],
         alive: Callable[[], frozenset[int]],
         own: Callable[[], NodeReport],
+        every_ms: int,
     ) -> None:
+        self._every_ms = every_ms
         self._links = links
         self._tasks = tasks
         self._clock = clock
@@ -123,7 +123,7 @@ class Neighbours:
                 self._seen_ms[node] = wall_ms
             else:
                 missed[node] = self._missed.get(node) or Absence(self._seen_ms.get(node, wall_ms))
-            interval_ms = self._interval_ms() if node in alive and node != leader and self._is_quiet(node) else ASK_EVERY_MS
+            interval_ms = self._interval_ms() if node in alive and node != leader and self._is_quiet(node) else self._every_ms
             if node not in self._asked_ms or now_ms >= self._asked_ms[node] + interval_ms:
                 self._asked_ms[node] = now_ms
                 self._tasks.spawn(self._ask_why(node, address) if node in missed else self._ask(node))
@@ -134,7 +134,7 @@ class Neighbours:
                 del table[node]
 
     def _interval_ms(self) -> int:
-        return min(max(MS_PER_PEER * len(self._links.peers), ASK_EVERY_MS), ASK_EVERY_MS_MAX)
+        return int(self._every_ms * min(max(len(self._links.peers) / PEERS_PER_INTERVAL, 1), INTERVALS_MAX))
 
     def _is_quiet(self, node: int) -> bool:
         """Whether it has answered the last call, and had neither problems nor tasks."""

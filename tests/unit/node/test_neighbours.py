@@ -39,7 +39,7 @@ def world() -> Any:
     clock: Any = SimpleNamespace(now_ms=lambda: world.now)
     tasks: Any = SimpleNamespace(spawn=spawn)
     links: Any = Links()
-    world.neighbours = Neighbours(links, tasks, clock, lambda: world.now, lambda: frozenset(world.alive), lambda: NodeReport("", 0, 0))
+    world.neighbours = Neighbours(links, tasks, clock, lambda: world.now, lambda: frozenset(world.alive), lambda: NodeReport("", 0, 0), 2_000)
     world.links = links
     return world
 

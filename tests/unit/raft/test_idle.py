@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from raft.api import Lane
@@ -45,3 +47,22 @@ def test_an_election_does_not_wait_for_the_end_of_the_sleep(stage: Stage, idle_m
     assert (stage.clock.now - start_ms) % TIMING.tick_interval == 0, "the ticks must not begin with an event that all followers see"
     stage.advance(200)
     assert stage.clock.pending_timers == 1
+
+
+def test_in_a_larger_cluster_only_followers_get_every_heartbeat(leader: Stage) -> None:
+    driver = leader.driver
+    driver.set_peers({1, 2, 3, 4})
+    for outgoing in (True, False):
+        driver.on_session_open(4, Lane.CONTROL, outgoing, 1)
+    driver.peers[2].agreed[leader.group.group_id] = leader.group.term
+    sent: dict[int, set[int]] = {2: set(), 4: set()}
+    for step in range(300):
+        leader.advance(10)
+        if step % 60 == 0:
+            leader.beat(4, 1 + step)
+        for node, times in sent.items():
+            leader.respond(node, beat=driver.peers[node].beat)
+            times.add(driver.peers[node].beat_ms)
+        assert not driver.peers[4].suspected
+    gaps = {node: {later - earlier for earlier, later in pairwise(sorted(times)[-6:])} for node, times in sent.items()}
+    assert max(gaps[2]) <= 120 and gaps[4] == {240}
