@@ -9,7 +9,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import psutil
 
@@ -64,7 +64,8 @@ class PacedFile(RealFile):
 
     def pread(self, length: int, position: int) -> bytes:
         slow, read, end = self._pace.slow, super().pread, position + length
-        os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM if slow else os.POSIX_FADV_NORMAL)
+        with suppress(AttributeError, OSError):
+            os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM if slow else os.POSIX_FADV_NORMAL)
         if not slow:
             return read(length, position)
         return b"".join([read(min(READ_BYTES, end - start), start) for start in range(position, end, READ_BYTES)])

@@ -85,7 +85,7 @@ class MetadataHandler:
         if missing:
             return self._create_and_answer(request, body, missing, errors)
         silent = without_news(self._services.broker, self._chosen(request.api_version, body))
-        response = None if silent else advance(self._respond(request, body, errors))
+        response = None if silent else advance(self._respond(request, body, rights, errors))
         if response is None:
             return self._wait_and_answer(request, body, silent, key)
         answer = response.encode(request.api_version)
@@ -95,10 +95,10 @@ class MetadataHandler:
 
     async def _wait_and_answer(self, request: Request, body: MetadataRequest, silent: Sequence[GroupId], key: CacheKey) -> None:
         """Wait for the first leaders of `silent`, and for other long responses. Equal requests share a response that began after they arrived."""
-        responses, rights = self._services.long_responses, self._services.authorizer.rights(request.connection)
+        responses, rights = self._services.long_responses, key[3]
 
         def steps() -> Steps[MetadataResponse]:
-            return self._respond(request, body, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
+            return self._respond(request, body, rights, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
 
         await wait_for_news(self._services.broker, silent)
         if silent and respond_if_short(request, steps()):
@@ -182,14 +182,13 @@ class MetadataHandler:
         # Temporary errors all become LEADER_NOT_AVAILABLE, which every client retries.
         lasting = (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.INVALID_PARTITIONS, ErrorCode.POLICY_VIOLATION)
         shown = {name: error if error in lasting else ErrorCode.LEADER_NOT_AVAILABLE for name, error in errors.items() if name not in led}
-        build = partial(self._respond, request, body, shown | denied)
+        build = partial(self._respond, request, body, self._services.authorizer.rights(request.connection), shown | denied)
         if not respond_if_short(request, build()):
             await self._services.long_responses.send_long(request, build)
 
-    def _respond(self, request: Request, body: MetadataRequest, errors: dict[str, ErrorCode]) -> Steps[MetadataResponse]:
+    def _respond(self, request: Request, body: MetadataRequest, rights: Rights | None, errors: dict[str, ErrorCode]) -> Steps[MetadataResponse]:
         services = self._services
         version = request.api_version
-        rights = services.authorizer.rights(request.connection)
         topics = []
         if _asks_for_all(version, body):
             for known in self._chosen(version, body):

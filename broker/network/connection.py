@@ -34,8 +34,8 @@ log = logging.getLogger("chronik_server")
 
 _SIZE = struct.Struct(">i")
 _SMALLEST_FRAME = 4  # of a login after SaslHandshake 0; a request has at least 8 bytes, which the dispatcher checks
-SMALL_RESPONSE_BYTES, JOIN_GROUP_KEY = 64 * 1024, 11
-"""Responses up to this size, and those that a whole group waits for, are sent even if the memory budget is used up."""
+SMALL_RESPONSE_BYTES = 64 * 1024
+"""Responses up to this size are sent even if the memory budget is used up."""
 _JOIN_BYTES = 32 * 1024
 _PRODUCE_PREFIX = b"\x00\x00"
 OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
@@ -382,7 +382,7 @@ class Connection(asyncio.BufferedProtocol):
         route.stats.observe(route.now_ns() - request.started_ns)
         self._listener.stats.requests_in_flight -= 1
         self.in_flight_bytes -= request.size
-        if route.administrative and route.key != JOIN_GROUP_KEY and request.parts_size > max(SMALL_RESPONSE_BYTES, self._listener.budget.free_bytes):
+        if route.administrative and request.parts_size > max(SMALL_RESPONSE_BYTES, self._listener.budget.free_bytes):
             self._listener.warn(f"connection from {self.peer} closed: the memory budget has no room for {request.parts_size} bytes of {route.name}")
             request.parts, request.parts_size, request.close_after = (), 0, True
         slots = self.slots

@@ -125,3 +125,12 @@ async def test_a_right_that_ends_while_the_request_waits_is_not_used() -> None:
     await until(client.answers)
     (topic,) = (await world.client("ann").acall(request, metadata.MetadataResponse, 9)).topics
     assert topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
+async def test_a_demoted_user_does_not_hide_topics_from_super_users() -> None:
+    world = World()
+    world.broker.add_topic("wide", MANY)
+    world.enforce(**{"super.users": "User:admin;User:ann"})
+    world.client("ann").send(3, 9, ALL_TOPICS.encode(9))
+    world.enforce()
+    assert len((await world.client("admin").acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == 1
