@@ -85,7 +85,7 @@ class StartTask(OperationBase, frozen=True, omit_defaults=True):
             planned.add((move.topic_id, move.partition))
             if partition.replicas != move.current:
                 raise _changed(f"the replicas of {name} are {list(partition.replicas)} now, not {list(move.current)}")
-            if partition.original or partition.leaving:
+            if (partition.original or partition.leaving) and self.kind != DECOMMISSION:  # a move to a lost node would never end
                 raise _changed(f"{name} is being moved")
             check_manual_replicas(move.replicas, image, None)
         if self.kind == DECOMMISSION:

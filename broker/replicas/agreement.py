@@ -67,7 +67,7 @@ class Agreement:
                 continue
             if group.log.rewritten_offset > self.removable.get(group_id, 0) and len(group.core.membership.members) > 1:
                 self._busy.add(group_id)
-                self._tasks.spawn(self._ask(group), essential=True)
+                self._tasks.spawn(self._ask(group))
 
     async def _ask(self, group: RaftGroup) -> None:
         term, members, lowest = group.term, group.core.membership.members, group.log.rewritten_offset

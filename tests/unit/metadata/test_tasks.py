@@ -188,3 +188,17 @@ def test_a_node_that_responds_is_not_replaced() -> None:
     task = replica.machine.image.tasks[1]
     assert (task.state, task.message, task.done) == (DONE, "node 3 is back; 1 moves were taken back", 1)
     assert [one.replicas for one in replica.machine.image.topics["orders"].partitions] == [(1, 2, 4), (1, 2, 3), (1, 2, 3)]
+
+
+def test_a_decommission_redirects_a_move_to_its_node() -> None:
+    """The node may be lost. Then that move never ends."""
+    replica = cluster(nodes=5, partitions=1)
+    replica.run(StartTask(REASSIGN, "reassign", 100, moves(1)))
+    replica.run(BeginMoves(1, moves(1)))
+    replica.run(EndTask(1, "failed", 101))
+    away = moves(1, (1, 2, 4), (1, 2, 5))
+    assert "is being moved" in replica.run(StartTask(REASSIGN, "reassign", 102, away)).message
+    assert replica.run(StartTask(DECOMMISSION, "decommission", 102, away, 4)).value == 2
+    assert replica.run(BeginMoves(2, away)).items[0].error == 0
+    (partition,) = replica.machine.image.topics["orders"].partitions
+    assert partition.replicas == (1, 2, 5) and {1, 2, 3} <= set(partition.original)
