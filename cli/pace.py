@@ -82,6 +82,9 @@ class PacedFileSystem(RealFileSystem):
         file = self._writing.open(path, write=write, create=create, direct=direct)
         return file if write else PacedFile(file, self._pace)
 
+    def free_bytes(self, path: str) -> int:
+        return self._writing.free_bytes(path)
+
 
 @contextmanager
 def paced() -> Iterator[Pace]:

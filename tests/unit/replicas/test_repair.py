@@ -52,7 +52,7 @@ class FakeNode:
         )
         self.links = SimpleNamespace(call=self._call)
         self.controller = SimpleNamespace(bump_generation=self._bump)
-        self.background = SimpleNamespace(spawn=lambda work: self.tasks.append(asyncio.ensure_future(work)))
+        self.background = SimpleNamespace(spawn=lambda work, essential: self.tasks.append(asyncio.ensure_future(work)))
 
     def _run(self, job: Any, done: Any) -> None:
         job.run()
