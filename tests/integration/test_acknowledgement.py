@@ -89,7 +89,8 @@ def test_other_nodes_take_over_when_the_disk_of_a_leader_is_full(cluster: Proces
     node.faults(free_bytes=0)
     fill(producer, topic, lambda: has_full_disk(node))
     assert producer.flush(60) == 0, "all records are acknowledged although the disk is still full"
-    assert cluster.wait_leader(topic) != leader and has_full_disk(node)
+    wait_until("another leader", lambda: cluster.wait_leader(topic) != leader)
+    assert has_full_disk(node)
 
 
 def test_full_disks_refuse_produce_until_there_is_space(cluster: ProcessCluster) -> None:
