@@ -33,6 +33,7 @@ MIB = 1 << 20
 BUDGET_BYTES = BUDGET_BYTES_MIN
 OWN_BYTES = 100 * MIB
 """Memory that a node may use beyond its budget."""
+GROWTH_BYTES_MAX = 228 * MIB
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
 QUIET_SECONDS = 40.0
@@ -89,7 +90,7 @@ class Watch:
                 continue
             peak = resident_bytes(node, "VmHWM")
             print(f"  node {node.node}: memory {self._memory[node.node] // MIB} MiB before, {peak // MIB} MiB at most")
-            if peak > BUDGET_BYTES + OWN_BYTES:
+            if peak > min(BUDGET_BYTES + OWN_BYTES, self._memory[node.node] + GROWTH_BYTES_MAX):
                 found.append(f"node {node.node} took {peak // MIB} MiB")
             found += [f"node {node.node}: {line}" for line in self._lines(node, attack)]
         return found

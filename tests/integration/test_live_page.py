@@ -58,6 +58,7 @@ def test_records_are_shown_filtered_and_paused(cluster: ProcessCluster, page: Pa
 
     page.get_by_role("button", name="Pause").click()
     produce(producer, topic, [b'{"id": 9007199254740993}'])
+    page.wait_for_timeout(500)  # without the pause, the record would arrive
     expect(page.get_by_role("status")).to_have_text("2 records, paused")
     page.get_by_role("button", name="Continue").click()
     expect(values).to_have_count(3)

@@ -315,7 +315,8 @@ async def test_a_group_that_is_asked_for_twice_does_not_show_hidden_topics() -> 
     for version in (8, 10):
         for asked in (groups, groups[::-1]):
             found = await ask(world, 9, {"groups": asked}, version)
-            assert {topic.name or topic.topic_id for group in found.groups for topic in group.topics} == {"events" if version == 8 else EVENTS_ID}
+            shown = [topic.name or topic.topic_id for group in found.groups for topic in group.topics for _ in topic.partitions]
+            assert shown == 2 * ["events" if version == 8 else EVENTS_ID]
 
 
 async def test_a_question_about_an_empty_name_does_not_change_later_answers() -> None:

@@ -37,7 +37,7 @@ def test_descriptor_limit_is_raised_and_a_part_is_reserved() -> None:
     assert descriptors_for_clients(1 << 20) == 786_432
 
 
-def test_three_machines_with_32_workers_can_connect_to_each_other() -> None:
+def test_descriptors_for_peers_are_enough_for_96_brokers() -> None:
     assert descriptors_for_peers(65_536) >= 4 * 3 * 32
     assert descriptors_for_peers(1024) == 128
 
