@@ -25,6 +25,7 @@ from chronik._packages import PACKAGES, PLACE
 BELOW = f"chronik.{PLACE}"
 
 COMPILED = (
+    "wal/checkpoint_draft",
     "wal/durable",
     "wal/entry",
     "wal/errors",
@@ -35,6 +36,7 @@ COMPILED = (
     "wal/journal",
     "wal/metrics",
     "wal/read_job",
+    "wal/reclaim",
     "wal/region",
     "wal/store",
     "wal/trash",

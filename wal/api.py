@@ -284,6 +284,7 @@ class WalStore(Protocol):
     """All logs of one node. One journal, one checkpoint, segments of each partition."""
 
     groups: dict[GroupId, GroupLog]
+    quarantined: dict[GroupId, GroupLog]  # those of `groups` that are marked as damaged
     lost: str  # why groups that were created here may be missing, "" when none is; see `replaced_lost`
     disk_full: bool  # produce must be refused with a retriable error; resets itself when there is space
     space_needed_bytes: int  # free space at which `disk_full` resets

@@ -171,7 +171,10 @@ class DurableLog:
 
     def needed_generation(self) -> int | None:
         """Oldest journal generation that recovery needs for this group's entries."""
-        return min(generation for _, generation in self.ranges) if self.ranges else None
+        ranges = self.ranges
+        if len(ranges) == 1:
+            return ranges[0][1]
+        return min([generation for _, generation in ranges]) if ranges else None
 
     def unwritten_ranges(self, generation: int) -> list[tuple[int, int]]:
         """(first, last index) of the entries that are flushed in generations ≤ `generation` and in no segment, ascending."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Protocol
 
@@ -41,6 +42,11 @@ class Owner(Protocol):
     def piece_bytes(self) -> int: ...
 
     def segment_files(self, log: GroupLog) -> SegmentFiles: ...
+
+    def quarantine_changed(self, log: GroupLog) -> None: ...
+
+    def before_rewrite(self, log: GroupLog) -> None:
+        """Segments of `log` are about to be replaced."""
 
     def rewritten(self, log: GroupLog, number: int, used: bool) -> None:
         """Segments of `log` were rewritten as segment `number`. Remove the old files after the next checkpoint, or the new one if it is not used."""
@@ -355,6 +361,7 @@ class GroupLog:
         if reason == self.quarantined:
             return
         self.quarantined = reason
+        self._owner.quarantine_changed(self)
         self._stage(Control(FrameKind.QUARANTINED, self.last_term, self.last_index, self.next_offset, reason.encode()))
 
     # Reading
@@ -416,13 +423,11 @@ class GroupLog:
         return CheckJob(self._owner.access, self._owner.segment_files(self).path(info), self.key, info)
 
     def rewrite_job(self, first_index: int, stop_index: int, rewrite: Rewrite, whole: bool = True) -> RewriteJob | None:
-        infos = self._sealed(first_index, stop_index)
-        owner = self._owner
-
-        def finished(number: int, used: bool) -> None:
-            owner.rewritten(self, number, used)
-
-        return plan_rewrite(self, owner.segment_files(self), infos, rewrite, owner.wall_ms if whole else None, finished) if infos else None
+        infos, owner = self._sealed(first_index, stop_index), self._owner
+        if not infos:
+            return None
+        hooks = partial(owner.before_rewrite, self), partial(owner.rewritten, self)
+        return plan_rewrite(self, owner.segment_files(self), infos, rewrite, owner.wall_ms if whole else None, *hooks)
 
     def _sealed(self, first_index: int, stop_index: int) -> list[SegmentInfo]:
         return [] if self.reset_pending else list(self.durable.segments.sealed.between(first_index, stop_index))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 
 from wal.catalog import Rows
-from wal.checkpoint import Checkpoint, Removal, write_raft_file
+from wal.checkpoint import Checkpoint, GroupRecord, Removal, write_raft_file
 from wal.checkpoint_writer import CheckpointWriter
 from wal.entry import Buffer
 from wal.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
@@ -187,8 +187,10 @@ class CheckpointJob(BackgroundJob):
 
     __slots__ = ("_paths", "_raft_files", "_sealed", "_writer", "checkpoint")
 
-    def __init__(self, writer: CheckpointWriter, checkpoint: Checkpoint, sealed: Rows, paths: Sequence[str], raft_files: Sequence[int]) -> None:
-        """`paths`: segment files written since the last checkpoint; `raft_files`: positions in `checkpoint.groups` whose copies have changed."""
+    def __init__(
+        self, writer: CheckpointWriter, checkpoint: Checkpoint, sealed: Rows, paths: Sequence[str], raft_files: Sequence[GroupRecord]
+    ) -> None:
+        """`paths`: segment files written since the last checkpoint; `raft_files`: the groups whose copies have changed."""
         super().__init__(writer.fs, writer.directory)
         self._writer = writer
         self.checkpoint = checkpoint
@@ -210,8 +212,7 @@ class CheckpointJob(BackgroundJob):
         for directory in directories:
             self.fs.sync_directory(directory)
         self._writer.write(self.checkpoint, self._sealed)
-        for at in self._raft_files:
-            record = self.checkpoint.groups[at]
+        for record in self._raft_files:
             write_raft_file(self.fs, f"{self.root}/wal/{record.topic}/raft_{record.partition}", record)
 
 
@@ -247,11 +248,44 @@ class RemovalJob(BackgroundJob):
 
     def work(self) -> None:
         self.fs.mkdir(f"{self.root}/trash")
+        by_topic: dict[str, list[Removal]] = {}
         for removal in self.removals:
-            remove_group_files(self.fs, self.root, removal, self.moved, self._used)
+            by_topic.setdefault(removal.topic, []).append(removal)
+        for topic, removals in by_topic.items():
+            self._remove_from(f"{self.root}/wal/{topic}", removals)
         for path in self.paths:
             if self.fs.exists(path):
                 self.fs.remove(path)
+
+    def _remove_from(self, directory: str, removals: Sequence[Removal]) -> None:
+        """All removals of a topic together: its directory is listed and fsynced once, however many partitions it has."""
+        fs, names, moved_before = self.fs, self.fs.list(directory), len(self.moved)
+        numbers: dict[int, list[int]] = {}
+        for partition, number in filter(None, map(parse_segment_name, names)):
+            numbers.setdefault(partition, []).append(number)
+        for removal in removals:
+            for number in numbers.get(removal.partition, []) if removal.whole else removal.numbers:
+                self._move_segment(removal, number, f"{directory}/{segment_name(removal.partition, number)}")
+            if removal.whole and fs.exists(copy := f"{directory}/raft_{removal.partition}"):
+                fs.remove(copy)
+        if len(self.moved) > moved_before:
+            fs.sync_directory(directory)
+            fs.sync_directory(f"{self.root}/trash")
+        if names and not fs.list(directory):
+            fs.rmdir(directory)
+
+    def _move_segment(self, removal: Removal, number: int, path: str) -> None:
+        """Move a segment and its index to the trash. Files of another topic id under the same name stay."""
+        if not self.fs.exists(path):
+            return
+        header = read_segment_header(self.fs, path)
+        if (removal.topic, removal.partition, number) in self._used if header is None else header.topic_id != removal.topic_id:
+            return
+        for source in (path, index_name(path)):
+            if self.fs.exists(source):
+                target = f"{self.root}/trash/{removal.topic_id.hex()}_{source.rpartition('/')[2]}"
+                self.moved.append((removal, source, target))
+                self.fs.rename(source, target)
 
 
 class SpaceJob(BackgroundJob):
@@ -265,38 +299,3 @@ class SpaceJob(BackgroundJob):
 
     def work(self) -> None:
         check_space(self.fs, self.root, self._needed_bytes, ACCEPT_AGAIN)
-
-
-def remove_group_files(
-    fs: FileSystem, root: str, removal: Removal, gone: list[tuple[Removal, str, str]], used: Set[tuple[str, int, int]] = frozenset()
-) -> None:
-    """Move a group's files to the trash and add them to `gone`. Files of another topic id under the same name stay. `used`: see `RemovalJob`."""
-    directory = f"{root}/wal/{removal.topic}"
-    names = fs.list(directory)
-    moved = False
-    if removal.whole:
-        numbers = [found[1] for name in names if (found := parse_segment_name(name)) is not None and found[0] == removal.partition]
-    else:
-        numbers = removal.numbers
-    for number in numbers:
-        path = f"{directory}/{segment_name(removal.partition, number)}"
-        if not fs.exists(path):
-            continue
-        header = read_segment_header(fs, path)
-        if (removal.topic, removal.partition, number) in used if header is None else header.topic_id != removal.topic_id:
-            continue
-        for source in (path, index_name(path)):
-            if fs.exists(source):
-                target = f"{root}/trash/{removal.topic_id.hex()}_{source.rpartition('/')[2]}"
-                gone.append((removal, source, target))
-                fs.rename(source, target)
-        moved = True
-    if moved:
-        fs.sync_directory(directory)
-        fs.sync_directory(f"{root}/trash")
-    if removal.whole:
-        copy = f"{directory}/raft_{removal.partition}"
-        if fs.exists(copy):
-            fs.remove(copy)
-    if names and not fs.list(directory):
-        fs.rmdir(directory)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from operator import attrgetter
 from threading import Lock
 from typing import NamedTuple, Protocol
@@ -136,18 +136,12 @@ class SegmentAccess:
                 self._cache.popitem(last=False)
         return index
 
-    def forget(self, path: str) -> None:
+    def forget(self, paths: Set[str], groups: Set[GroupKey]) -> None:
+        """Drop the cached indexes and hints of removed files, and of all files of deleted groups."""
         with self._lock:
-            for key in [key for key in self._cache if key[0] == path]:
+            for key in [key for key in self._cache if key[0] in paths or key[1] in groups]:
                 del self._cache[key]
-            for hint in [hint for hint in self._hints if hint[0] == path]:
-                del self._hints[hint]
-
-    def forget_group(self, topic_id: bytes, partition: int) -> None:
-        with self._lock:
-            for key in [key for key in self._cache if key[1] == (topic_id, partition)]:
-                del self._cache[key]
-            for hint in [hint for hint in self._hints if hint[1] == (topic_id, partition)]:
+            for hint in [hint for hint in self._hints if hint[0] in paths or hint[1] in groups]:
                 del self._hints[hint]
 
 

@@ -345,11 +345,13 @@ def plan_rewrite(
     infos: Sequence[SegmentInfo],
     rewrite: Rewrite,
     wall_ms: Callable[[], int] | None,
+    before: Callable[[], None],
     finished: Callable[[int, bool], None],
 ) -> RewriteJob:
     """Plan to rewrite `infos`, sealed segments of `log`. `wall_ms`: clock for the time of the rewrite; None does not change the time.
 
-    At the end, `finished(number, used)` is called with the number of the new segment, and whether the log uses it.
+    At the end, `before()` is called while the log is unchanged. Then `finished(number, used)` is called with the number of the new segment, and
+    whether the log uses it.
     """
     incarnation = log.incarnation
 
@@ -357,6 +359,7 @@ def plan_rewrite(
         return log.incarnation == incarnation
 
     def complete(job: RewriteJob) -> bool:
+        before()
         done = exists() and _replace(log, job, wall_ms)
         finished(job.number, done and job.changed)
         return done

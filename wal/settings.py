@@ -20,7 +20,7 @@ class WalSettings:
     `memory_limit_bytes` 0: half the journal. `segment_piece_bytes`: a group with this much is written behind; `segment_piece_bytes_max`: largest
     piece. `cache_bytes`: entries kept in memory after they are in segments, for readers of the log's end. `reserve_bytes`: free space that segments
     never use; a full disk needs it for two more journal files, checkpoints and deletions. `checkpoint_segments_max`: sealed segments
-    that a checkpoint lists itself; the others are in the catalog.
+    that a checkpoint lists itself; the others are in the catalog. `groups_per_step`: logs that background work visits in one turn of the event loop.
     """
 
     journal_file_bytes: int = 32 << 20
@@ -35,6 +35,7 @@ class WalSettings:
     cache_bytes: int = 32 << 20
     reserve_bytes: int = 96 << 20
     checkpoint_segments_max: int = 1000
+    groups_per_step: int = 500
     direct: bool = True
 
     def __post_init__(self) -> None:

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from wal import api
-from wal.api import AppliedState, Flush, Job
+from wal.api import Flush, Job
 from wal.checkpoint import CHECKPOINT_VERSION, Checkpoint, Removal
+from wal.checkpoint_draft import Checkpoints, Draft
 from wal.checkpoint_writer import CheckpointWriter
 from wal.directory import open_directory
 from wal.entry import Entry, GroupId
@@ -21,7 +22,6 @@ from wal.filesystem import FileSystem, Lock
 from wal.flush_frames import take_frames
 from wal.frame import Control, FrameKind
 from wal.group_log import GroupLog
-from wal.group_record import record_of
 from wal.jobs import BackgroundJob, CheckpointJob, FlushJob, GroupFrames, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
 from wal.journal import BlockKind, Journal, JournalFile, make_journal_file
 from wal.numbers import NumberTable
@@ -48,7 +48,7 @@ def no_clock() -> int:
 class WalStore:
     """See `wal.api.WalStore`.
 
-    `_dirty`: logs with staged frames. `_starved`: the last flush found no room in the journal. `_captured`: states for the next checkpoint.
+    `_dirty`: logs with staged frames. `_starved`: the last flush found no room in the journal.
     Invariant: a journal file is freed only when a checkpoint is durable whose replay generation is above the file's.
     """
 
@@ -59,6 +59,7 @@ class WalStore:
         self.settings = settings
         self._logs: dict[GroupId, GroupLog] = {}
         self.groups = cast(dict[GroupId, api.GroupLog], self._logs)
+        self.quarantined: dict[GroupId, api.GroupLog] = {}
         self.lost = ""
         self.disk_full = False
         self.memory_bytes = 0
@@ -72,7 +73,7 @@ class WalStore:
         self._flush_writer = RegionWriter(settings.buffer_bytes)
         self._write_behind = WriteBehind(self, fs, directory, settings, describe)
         self._dirty: list[GroupLog] = []
-        self._deleting: list[GroupLog] = []
+        self._deleting: dict[GroupLog, None] = {}
         self._numbers = NumberTable()
         self._flush: FlushJob | None = None
         self._background: BackgroundJob | None = None
@@ -82,12 +83,9 @@ class WalStore:
         self._flushed_generation = 0
         self._reclaim = Reclaim(self._journal, self._write_behind.holding)
         self._starved = False
-        self._checkpoint_wanted = False
         self.space_needed_bytes = settings.reserve_bytes
-        self._checkpoint_sequence = 1
+        self._checkpoints = Checkpoints(self._logs, self._deleting, settings.groups_per_step)
         self._checkpoint_writer = CheckpointWriter(fs, directory, settings.checkpoint_segments_max)
-        self._captured: dict[GroupLog, tuple[AppliedState, int]] | None = None
-        self._raft_written: dict[GroupId, tuple[object, ...]] = {}
         self._trash = Trash(fs, directory)
         self._removals = Removals(fs, directory, self._trash, self.access, self._write_behind.unsynced, self._logs)
         self._trash_last = False  # whether the last background job was a step of the trash: unless the disk is full, they take turns with other work
@@ -122,9 +120,9 @@ class WalStore:
             journal.next_number = scan.last_number + 1
             self.flushed_number = scan.last_number
             self._flushed_generation = scan.blocks[-1].header.generation if scan.blocks else checkpoint.flush_generation
-            self._checkpoint_sequence = opened.sequence + 1
+            self._checkpoints.sequence = opened.sequence
             self._checkpoint_writer.continue_after(checkpoint)
-            self._checkpoint_wanted = bool(opened.problem)
+            self._checkpoints.wanted = bool(opened.problem)
             self._removals.pending = opened.replay.removals
             self.lost = opened.replay.lost
             self.recovery_notes = [note for note in (opened.problem, scan.torn and f"torn tail ignored: {scan.torn}") if note]
@@ -133,12 +131,13 @@ class WalStore:
                 log.recover(group.durable, group.entries)
                 self._logs[group.group_id] = log
                 self._share_numbers(log)
+                self.quarantine_changed(log)
                 if group.durable.ranges:
                     self._write_behind.holding[log] = None
                 if group.damaged:
                     reason, log.quarantined = log.quarantined, ""
                     log.quarantine(reason)
-                    self._checkpoint_wanted = True
+                    self._checkpoints.wanted = True
                     self.recovery_notes.append(f"{log.topic}/{log.partition} quarantined: {reason}")
             for file in opened.files:
                 journal.add(file)
@@ -173,16 +172,22 @@ class WalStore:
             self._close_files()
 
     def _close_cleanly(self) -> None:
+        if self._checkpoints.draft is not None:
+            self._checkpoint_now()
         while (job := self._plan_write_behind(self._write_behind.unwritten())) is not None:
             job.run()
             job.complete()
-        self._capture()
-        checkpoint = self._plan_checkpoint()
-        if checkpoint is not None:
-            checkpoint.run()
-            checkpoint.complete()
+        self._checkpoint_now()
         if not self._sealed and self._journal.room >= BLOCK_BYTES:
             self._take_seal().run()
+
+    def _checkpoint_now(self) -> None:
+        draft: Draft | None = None
+        while draft is None:
+            draft = self._checkpoints.step(self._checkpoint_head, wait=False)
+        job = self._plan_checkpoint(draft)
+        job.run()
+        job.complete()
 
     def _close_files(self) -> None:
         self._journal.close()
@@ -213,7 +218,8 @@ class WalStore:
         log.drop_memory()
         log.staged = []
         self._write_behind.forget(log)
-        self._deleting.append(log)
+        self._deleting[log] = None
+        self.quarantined.pop(group_id, None)
         log.staged.append(Control(FrameKind.GROUP_DELETED))
         if not log.is_staged:
             self.stage(log)
@@ -254,14 +260,23 @@ class WalStore:
     def segment_files(self, log: GroupLog) -> SegmentFiles:
         return SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings)
 
+    def quarantine_changed(self, log: GroupLog) -> None:
+        if log.quarantined and not log.deleted:
+            self.quarantined[log.group_id] = log
+        elif self.quarantined.get(log.group_id) is log:
+            del self.quarantined[log.group_id]
+
+    def before_rewrite(self, log: GroupLog) -> None:
+        if self._checkpoints.draft is not None:
+            self._checkpoints.draft.record(log)
+
     def rewritten(self, log: GroupLog, number: int, used: bool) -> None:
         if used:
-            log.captured_commit = -1  # a compaction changes the state without a new entry; the older state does not fit the new segment
-            self._checkpoint_wanted = True
+            self._checkpoints.rewritten(log)
         elif not log.deleted:
             self._removals.pending.append(Removal(log.topic, log.key[0], log.partition, [number], False))
         elif log.group_id not in self._logs and log not in self._deleting:  # its files are gone already, except for this one
-            self._removals.add_group(log)
+            self._removals.add_groups([log])
 
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4
@@ -325,13 +340,16 @@ class WalStore:
         self.flushed_number = job.number
         generation = job.generation
         self._flushed_generation = generation
-        holding = self._write_behind.holding
+        holding, draft = self._write_behind.holding, self._checkpoints.draft
+        deleted: list[GroupLog] = []
         for frames in job.groups:
             log = frames.log
+            if draft is not None:
+                draft.record(log)
             durable = log.durable
             if frames.slow:
                 durable.apply(frames.items, generation)
-                self._after_controls(frames)
+                self._after_controls(frames, deleted)
             else:
                 durable.add_entries(cast(Sequence[Entry], frames.items), generation)
             if durable.ranges:
@@ -339,18 +357,20 @@ class WalStore:
             elif log in holding:
                 del holding[log]
             log.advance_flushed()
+        if deleted:
+            self._removals.add_groups(deleted)
 
-    def _after_controls(self, frames: GroupFrames) -> None:
-        """Update the store after frames that created, replaced, trimmed or removed a log."""
+    def _after_controls(self, frames: GroupFrames, deleted: list[GroupLog]) -> None:
+        """Update the store after frames that created, replaced or trimmed a log. A log that was removed is added to `deleted`."""
         log = frames.log
         for item in frames.items:
             if type(item) is not Control:
                 continue
             if item.kind == FrameKind.SNAPSHOT_INSTALLED and log.incarnation == frames.incarnation:
                 log.reset_flushed()
-                self._checkpoint_wanted = True
+                self._checkpoints.wanted = True
             elif item.kind == FrameKind.LOG_START:
-                self._checkpoint_wanted |= log.durable.has_released()
+                self._checkpoints.wanted |= log.durable.has_released()
             elif item.kind == FrameKind.GROUP_CREATED and not log.deleted:
                 # Write the hard state again in the next flush. If this flush gets damaged, recovery still detects that the group existed and may have
                 # voted. Otherwise the group would be created again, empty.
@@ -358,10 +378,10 @@ class WalStore:
                 if not log.is_staged:
                     self.stage(log)
             elif item.kind == FrameKind.GROUP_DELETED:
-                self._deleting = [other for other in self._deleting if other is not log]
+                del self._deleting[log]
                 self._numbers.release(log.topic, log.partition)
-                self._removals.add_group(log)
-                self._raft_written.pop(log.group_id, None)
+                deleted.append(log)
+                self._checkpoints.raft_written.pop(log.group_id, None)
 
     # Background
 
@@ -375,6 +395,8 @@ class WalStore:
         return job
 
     def _plan_background(self) -> BackgroundJob | None:
+        if self._checkpoints.draft is not None:
+            return self._checkpoint_step()
         if (self._removals.pending or self._removals.surplus) and not (self.disk_full and self._trash.waiting):  # moving files may need space, too
             return self._plan_removal()
         if not self._trash.waiting:  # the usual case, checked several times for each produce request
@@ -385,7 +407,7 @@ class WalStore:
         return self._plan_work() or self._plan_trash()
 
     def _plan_work(self) -> BackgroundJob | None:
-        urgent = self._reclaim.target or self._checkpoint_wanted or self.disk_full or not self._journal.free
+        urgent = self._reclaim.target or self._checkpoints.due or self.disk_full or not self._journal.free
         if urgent and (job := self._plan_journal()) is not None:
             return job
         if self.disk_full:
@@ -410,10 +432,14 @@ class WalStore:
             if job is None and self._starved and not journal.free and self._flush is None:
                 return self._plan_file()  # no room for the copies: add a file; it is removed when the others are empty
             return job
-        return self._checkpoint_step() if self._checkpoint_wanted else None
+        return self._checkpoint_step() if self._checkpoints.due else None
 
     def _plan_space(self) -> BackgroundJob:
         return self._planned(SpaceJob(self.fs, self.directory, self.space_needed_bytes))
+
+    def _plan_pause(self) -> BackgroundJob:
+        """A job that does nothing. The event loop runs before the next step, and the driver starts a flush if one is due."""
+        return self._planned(BackgroundJob(self.fs, self.directory))
 
     def _planned(self, job: BackgroundJob) -> BackgroundJob:
         """A job that needs nothing else when it is complete."""
@@ -445,8 +471,7 @@ class WalStore:
         elif isinstance(job, TrashJob):
             self._trash.finish(job)
         elif isinstance(job, CheckpointJob):
-            self._checkpoint_wanted = True
-            self._raft_written.clear()  # some of the human-readable copies may be missing
+            self._checkpoints.failed()
 
     def _plan_trash(self) -> BackgroundJob | None:
         job = self._trash.next_job(None if self.disk_full else self._removals.now_ms())
@@ -492,7 +517,7 @@ class WalStore:
         def complete(job: WriteBehindJob = job) -> None:
             self._background_done(job)
             self._write_behind.complete(job)
-            self._checkpoint_wanted |= any(
+            self._checkpoints.wanted |= any(
                 task.state is not None and log.durable.has_released() for log, task in zip(job.logs, job.tasks, strict=True)
             )
 
@@ -506,93 +531,46 @@ class WalStore:
 
         On a full disk all entries are copied.
         """
-        target = self._reclaim.target
-        self._reclaim.update_reserve(self.disk_full)
-        blockers = self._reclaim.blockers()
-        if not blockers:
-            return self._checkpoint_step()
+        reclaim = self._reclaim
+        blockers = reclaim.blockers(self.disk_full)
         writable = [] if self.disk_full else [log for log in blockers if log.writable_index > log.durable.segments.written_index]
         if writable:
             return self._plan_write_behind(writable)
-        if self._flush is None and sum(log.copied_generation < target and log.stage_copies(target) for log in blockers):
-            return self._planned(BackgroundJob(self.fs, self.directory))  # does nothing; it makes the driver run again and flush the copies
+        if reclaim.is_searching:
+            return self._plan_pause()
+        if not blockers:
+            return self._checkpoint_step()
+        if self._flush is None and sum(log.copied_generation < reclaim.target and log.stage_copies(reclaim.target) for log in blockers):
+            return self._plan_pause()
         return None
 
     def _checkpoint_step(self) -> BackgroundJob | None:
-        """Capture the states of all state machines, then plan the checkpoint when the log is flushed up to their indexes."""
-        if self._captured is None:
-            self._capture()
-        for log, (state, incarnation) in (self._captured or {}).items():
-            if log.incarnation == incarnation and (state.index > log.flushed_index or log.reset_pending) and not log.deleted and not self._starved:
-                return None  # wait for the flush, unless the flush waits for this checkpoint: then the log keeps its earlier state
-        return self._plan_checkpoint()
+        """Next step of a checkpoint; the last one returns its job. None: it waits for a flush."""
+        draft = self._checkpoints.step(self._checkpoint_head, wait=not self._starved)  # a flush without room waits for this checkpoint
+        if draft is not None:
+            return self._plan_checkpoint(draft)
+        return None if self._checkpoints.waiting else self._plan_pause()
 
-    def _capture(self) -> None:
-        """Capture the state of each state machine that has applied entries since the last checkpoint."""
-        self._captured = {}
-        for log in self._logs.values():
-            if log.capture_state is not None and log.captured_commit != log.committed_index:
-                state = log.capture_state()
-                log.captured_commit = log.committed_index if state is None else state.index  # it may still be applying committed entries
-                if state is not None:
-                    self._captured[log] = (state, log.incarnation)
+    def _checkpoint_head(self, sequence: int) -> Checkpoint:
+        """The next checkpoint without its groups, as of the last flush."""
+        generation, removals, lost = self._journal.generation, list(self._removals.pending), self._still_lost()
+        return Checkpoint(sequence, generation, generation, self.flushed_number, self._flushed_generation, [], removals, CHECKPOINT_VERSION, lost)
 
-    def _plan_checkpoint(self) -> BackgroundJob | None:
-        captured, self._captured = self._captured or {}, None
-        for log, (state, incarnation) in captured.items():
-            if log.incarnation == incarnation and state.index <= log.flushed_index and not log.reset_pending:
-                log.durable.applied = state
-                log.applied_floor = max(log.applied_floor, state.index)
-                log.advance_start()
-            else:
-                log.captured_commit = -1
-        self._checkpoint_wanted = False
-        target = self._reclaim.target
-        needed = [generation for log in self._write_behind.holding if (generation := log.durable.needed_generation()) is not None]
-        replay = min([*needed, self._journal.generation])
-        logs = [log for log in (*self._deleting, *self._logs.values()) if log.durable.exists]
-        obsolete: list[Removal] = []
-        records = [record_of(log, obsolete) for log in logs]
-        rewritten = [(log, log.incarnation, log.durable.segments.rewritten_offset()) for log in logs]
-        gone = [(log, set(log.durable.segments.obsolete)) for log in logs if log.durable.segments.obsolete]
-        checkpoint = Checkpoint(
-            self._checkpoint_sequence,
-            replay,
-            self._journal.generation,
-            self.flushed_number,
-            self._flushed_generation,
-            records,
-            self._removals.pending + obsolete,
-            CHECKPOINT_VERSION,
-            self._still_lost(),
-        )
-        self._checkpoint_sequence += 1
-        changed = []
-        for at, (log, record) in enumerate(zip(logs, records, strict=True)):
-            state_now = (record.term, record.vote, record.first_index, record.quarantined)
-            if self._raft_written.get(log.group_id) != state_now:
-                self._raft_written[log.group_id] = state_now
-                changed.append(at)
-        unsynced = self._write_behind.unsynced
-        paths = list(unsynced)
-        sealed: dict[bytes, bytes] = {log.group_id: rows for log in logs if (rows := log.durable.segments.sealed.rows)}
-        job = CheckpointJob(self._checkpoint_writer, checkpoint, sealed, paths, changed)
+    def _plan_checkpoint(self, draft: Draft) -> BackgroundJob:
+        checkpoint, unsynced = draft.checkpoint(), self._write_behind.unsynced
+        replay, paths = checkpoint.replay_generation, list(unsynced)
+        job = CheckpointJob(self._checkpoint_writer, checkpoint, draft.sealed, paths, draft.raft_files)
 
         def complete() -> None:
             self._background_done(job)
             for path in paths:
                 del unsynced[path]
-            self._removals.pending.extend(obsolete)
-            for log, incarnation, offset in rewritten:
-                if log.incarnation == incarnation:
-                    log.rewritten_offset = offset
-            for log, numbers in gone:
-                segments = log.durable.segments
-                segments.obsolete = [number for number in segments.obsolete if number not in numbers]
+            self._removals.pending.extend(draft.obsolete)
+            draft.written()
             for file in self._journal.release(replay, self._reclaim.files_wanted(self.disk_full)):
                 file.file.close()  # a removed file takes space until it is closed
                 self._removals.surplus.append(file.path)
-            if target == self._reclaim.target and replay > target:
+            if replay > self._reclaim.target:
                 self._reclaim.done()
 
         job.then(complete)

@@ -19,6 +19,7 @@ from wal.segment import segment_name
 
 STEP_BYTES = 64 << 20
 FILES_PER_JOB = 100
+REMOVALS_PER_JOB = 1000
 
 
 class TrashJob(BackgroundJob):
@@ -112,30 +113,31 @@ class Removals:
         """Whether files of this deleted group are still there."""
         return any(removal.whole and group_id(removal.topic_id, removal.partition) == group for removal in self.pending)
 
-    def add_group(self, log: GroupLog) -> None:
-        """Remove all files of a deleted group."""
-        self.pending = [removal for removal in self.pending if removal.whole or (removal.topic_id, removal.partition) != log.key]
-        self.pending.append(Removal(log.topic, log.key[0], log.partition, [], True))
+    def add_groups(self, logs: Sequence[GroupLog]) -> None:
+        """Remove all files of deleted groups."""
+        keys = {log.key for log in logs}
+        self.pending = [removal for removal in self.pending if removal.whole or (removal.topic_id, removal.partition) not in keys]
+        self.pending += [Removal(log.topic, log.key[0], log.partition, [], True) for log in logs]
 
     def next_job(self) -> RemovalJob:
         """Call `complete` after the job, or `moved` if it failed."""
-        return RemovalJob(self._fs, self._root, list(self.pending), list(self.surplus), self._used())
+        removals = self.pending[:REMOVALS_PER_JOB]
+        return RemovalJob(self._fs, self._root, removals, list(self.surplus), self._used(removals))
 
-    def _used(self) -> Set[tuple[str, int, int]]:
+    def _used(self, removals: Sequence[Removal]) -> Set[tuple[str, int, int]]:
         """The segments of other logs beside those of deleted groups: a topic that was deleted may have a successor of the same name."""
-        beside = {(removal.topic, removal.partition) for removal in self.pending if removal.whole}
+        beside = {(removal.topic, removal.partition) for removal in removals if removal.whole}
         logs = [log for log in self._logs.values() if (log.topic, log.partition) in beside] if beside else ()
         return {(log.topic, log.partition, segment.number) for log in logs for segment in log.durable.segments.all()}
 
     def complete(self, job: RemovalJob) -> None:
         self.moved(job)
-        self.pending = [removal for removal in self.pending if all(removal is not done for done in job.removals)]
+        done = {id(removal) for removal in job.removals}  # an equal one may have been added since
+        self.pending = [removal for removal in self.pending if id(removal) not in done]
         self.surplus = [path for path in self.surplus if path not in job.paths]
-        for removal in job.removals:
-            for number in removal.numbers:
-                self._access.forget(f"{self._access.directory}/{removal.topic}/{segment_name(removal.partition, number)}")
-            if removal.whole:
-                self._access.forget_group(removal.topic_id, removal.partition)
+        directory = self._access.directory
+        paths = {f"{directory}/{one.topic}/{segment_name(one.partition, number)}" for one in job.removals for number in one.numbers}
+        self._access.forget(paths, {(one.topic_id, one.partition) for one in job.removals if one.whole})
 
     def moved(self, job: RemovalJob) -> None:
         """Delete the moved files later, and keep the next checkpoint from fsyncing them. Their paths are unambiguous: no segment was written while

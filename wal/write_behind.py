@@ -31,7 +31,20 @@ class WriteBehind:
     segments.
     """
 
-    __slots__ = ("_cached", "_describe", "_directory", "_fs", "_owner", "_settings", "_writer", "cached_bytes", "holding", "queued", "unsynced")
+    __slots__ = (
+        "_cached",
+        "_describe",
+        "_directory",
+        "_fs",
+        "_owner",
+        "_settings",
+        "_uncompared",
+        "_writer",
+        "cached_bytes",
+        "holding",
+        "queued",
+        "unsynced",
+    )
 
     def __init__(self, owner: Owner, fs: FileSystem, directory: str, settings: WalSettings, describe: Describe) -> None:
         self._owner = owner
@@ -45,6 +58,7 @@ class WriteBehind:
         self.unsynced: dict[str, None] = {}
         self._cached: deque[tuple[GroupLog, int, int]] = deque()  # (log, last index, bytes) of entries in a segment and still in memory
         self.cached_bytes = 0
+        self._uncompared: list[GroupLog] = []  # see `largest`
 
     def queue(self, log: GroupLog) -> None:
         log.is_queued = True
@@ -59,8 +73,13 @@ class WriteBehind:
         return [log for log in self.holding if log.writable_index > log.durable.segments.written_index]
 
     def largest(self) -> list[GroupLog]:
-        """The logs with the most bytes to write, as many as one job takes."""
-        return heapq.nlargest(JOB_GROUPS, self.holding, key=lambda log: log.writable_bytes)
+        """The logs with the most bytes to write, as many as one job takes. Each call compares the next `groups_per_step` logs."""
+        count = self._settings.groups_per_step
+        if not self._uncompared or len(self.holding) <= count:
+            self._uncompared = list(self.holding)
+        logs = self._uncompared[:count]
+        del self._uncompared[:count]
+        return heapq.nlargest(JOB_GROUPS, logs, key=lambda log: log.writable_bytes)
 
     def releasing(self) -> list[GroupLog]:
         """Logs that could delete segments if their next one was written."""

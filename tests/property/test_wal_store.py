@@ -20,6 +20,7 @@ from wal.store import WalStore
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,
+    groups_per_step=1,
     journal_file_bytes=16 << 10,
     segment_bytes=32 << 10,
     segment_piece_bytes=4 << 10,

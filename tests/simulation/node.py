@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 SNAPSHOT_DIRECTORY = "snapshots"
 TINY = WalSettings(
     checkpoint_segments_max=2,
+    groups_per_step=1,
     journal_file_bytes=20 << 10,
     journal_files=3,
     segment_piece_bytes=4 << 10,

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 TINY = WalSettings(
     checkpoint_segments_max=2,
+    groups_per_step=2,
     journal_file_bytes=48 << 10,
     journal_files=3,
     segment_piece_bytes=8 << 10,

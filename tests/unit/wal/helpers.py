@@ -68,9 +68,9 @@ def settle(store: WalStore) -> None:
 
 def checkpoint(store: WalStore) -> None:
     """Make a checkpoint of an idle store."""
-    store._checkpoint_wanted = True
+    store._checkpoints.wanted = True
     settle(store)
-    assert not store._checkpoint_wanted
+    assert not store._checkpoints.wanted
 
 
 def damage_flush(fs: MemoryFileSystem, number: int, position: int = 70) -> None:

@@ -18,7 +18,7 @@ from wal.checkpoint_writer import CheckpointWriter
 from wal.errors import DamageError
 from wal.filesystem import read_file
 from wal.group_log import GroupLog
-from wal.group_record import record_of
+from wal.checkpoint_draft import record_of
 from wal.memory_filesystem import MemoryFileSystem
 from wal.segment_list import ROW
 from wal.store import WalStore

@@ -160,12 +160,12 @@ def test_a_checkpoint_without_space_is_retried_and_leaves_no_file() -> None:
     disk.work()
     before = disk.fs.paths()
     disk.fs.faults.free_bytes = 10
-    disk.store._checkpoint_wanted = True
+    disk.store._checkpoints.wanted = True
     disk.work(40)
     assert len(disk.refused) > 3 and disk.fs.paths() == before
     disk.fs.faults.free_bytes = 600 << 10
     disk.work()
-    assert not disk.store._checkpoint_wanted and before[0] not in disk.fs.paths(), "there is a newer checkpoint"
+    assert not disk.store._checkpoints.wanted and before[0] not in disk.fs.paths(), "there is a newer checkpoint"
 
 
 def test_too_many_open_files_delay_background_work_only() -> None:

@@ -95,7 +95,7 @@ def test_a_directory_of_version_1_opens_and_accepts_writes() -> None:
     assert (log.hard_state, log.quarantined, log.term_runs()) == ((1, 7), "", [(1, 1, 0), (2, 2, 2), (3, 4, 6)])
     add(log, 1, 40, term=3)  # type: ignore[arg-type]
     flush(store)
-    store._checkpoint_wanted = True
+    store._checkpoints.wanted = True
     settle(store)
     found = load_checkpoint(fs, "/d").checkpoint
     assert found is not None and found.version == CHECKPOINT_VERSION
