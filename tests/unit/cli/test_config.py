@@ -132,6 +132,11 @@ def test_valid_seeds_are_parsed():
     assert problems({"cluster.seed_nodes": ["1@a:1", "1@b:1"]}) == ["seed_nodes names node id 1 more than once; ids are unique"]
 
 
+def test_node_ids_may_begin_at_0() -> None:
+    node = node_config(load({"cluster.node_id": 0, "cluster.seed_nodes": ["0@a:9093", "1@b:9093"]}, {}, None))
+    assert (node.node_id, node.seeds) == (0, (Seed(0, "a:9093"), Seed(1, "b:9093")))
+
+
 @pytest.mark.parametrize(("election", "beat", "refused"), [(1000, 99, False), (1000, 100, True), (200, 19, False), (200, 20, True)])
 def test_the_heartbeat_interval_must_be_below_a_tenth_of_the_election_timeout(election, beat, refused):
     flags = {"cluster.raft.election_timeout_ms": election, "cluster.raft.heartbeat_interval_ms": beat}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from broker.errors import ErrorCode
@@ -142,6 +144,40 @@ def test_leadership_lost_during_a_disk_read() -> None:
     for job in replica.group.delayed:
         job()
     assert answers == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 2
+
+
+@pytest.fixture
+def on_disk() -> Replica:
+    """Two entries. The first is only on disk."""
+    replica = Replica()
+    replica.lead()
+    replica.produce(batch())
+    replica.produce(batch(timestamp=T + 1))
+    replica.group.log.memory_from = replica.group.log.last_index
+    return replica
+
+
+def test_unexpected_error_after_a_disk_read_fails_the_read(on_disk: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The event loop only logs what a callback raises, so the callback must respond first."""
+    on_disk.group.delayed = []
+    answers: list[ErrorCode] = []
+    on_disk.partition.read(0, 100, -1, False, True, lambda r: answers.append(r.error))
+    (finish,) = on_disk.group.delayed
+    monkeypatch.setattr(FakeReadJob, "run", lambda job: job.entries.append(None))  # not an entry
+    with pytest.raises((AttributeError, TypeError)):  # compiled modules raise TypeError
+        finish()
+    assert answers == [ErrorCode.KAFKA_STORAGE_ERROR]
+
+
+def test_unexpected_error_after_a_disk_read_fails_the_lookup_by_time(on_disk: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+    on_disk.group.delayed = []
+    answers: list[ErrorCode] = []
+    on_disk.partition.list_offset(T + 1, -1, False, lambda error, *_: answers.append(error))
+    monkeypatch.setattr(on_disk.group.log, "memory_slice", Mock(side_effect=KeyError))
+    with pytest.raises(KeyError):
+        for finish in on_disk.group.delayed:
+            finish()
+    assert answers == [ErrorCode.KAFKA_STORAGE_ERROR]
 
 
 def test_batches_may_span_chunks() -> None:
