@@ -1,6 +1,7 @@
 """`python -m tests.undone`: undo one fix at a time in a copy of the code; its tests must pass before and fail afterwards.
 
-For fixes of restarts, disks and replication. The simulator's own mutants are in `tests.simulation.mutants`.
+The fixes are in `tests/undone.toml`: restarts, disks, replication, hostile clients, cut networks, many partitions, and responses that differed
+from Kafka's. The simulator's own mutants are in `tests.simulation.mutants`.
 """
 
 from __future__ import annotations
