@@ -34,6 +34,9 @@ class Job(Protocol):
 class Flush(Job, Protocol):
     """A job that io_uring can do instead of a thread."""
 
+    def group_ids(self) -> list[GroupId]:
+        """The groups that have frames in this flush."""
+
     def kernel_write(self) -> tuple[int, Buffer, int] | None:
         """(descriptor, bytes, position) for a durable write by io_uring instead of `run`; None when the job needs a thread."""
 

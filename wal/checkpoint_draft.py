@@ -179,9 +179,12 @@ class Checkpoints:
         self.waiting = False
 
     @property
+    def begun(self) -> bool:
+        return self._capture is not None or self.draft is not None
+
+    @property
     def due(self) -> bool:
-        """Whether a checkpoint is wanted or has begun."""
-        return self.wanted or self._capture is not None or self.draft is not None
+        return self.wanted or self.begun
 
     def step(self, head: Callable[[int], Checkpoint], wait: bool) -> Draft | None:
         """Do the next step; the last one returns the draft. `head(sequence)`: see `Draft`. `wait`: until the captured states can be used."""

@@ -486,6 +486,11 @@ class GroupLog:
         if not self.is_queued and (size >= self._owner.piece_bytes() or (self.starts and self.has_piece())):
             self._owner.queue_write_behind(self)
 
+    @property
+    def has_writable(self) -> bool:
+        """Whether committed, flushed entries are in no segment yet."""
+        return self.writable_index > self.durable.segments.written_index
+
     def has_piece(self) -> bool:
         """Whether there is anything to write: entries, or a new segment."""
         written = self.durable.segments.written_index

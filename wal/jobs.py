@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from wal.catalog import Rows
 from wal.checkpoint import Checkpoint, GroupRecord, Removal, write_raft_file
 from wal.checkpoint_writer import CheckpointWriter
-from wal.entry import Buffer
+from wal.entry import Buffer, GroupId
 from wal.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
 from wal.filesystem import FileSystem, check_space, parent
 from wal.frame import Item
@@ -63,6 +63,9 @@ class FlushJob:
     @property
     def number(self) -> int:
         return self._header.number
+
+    def group_ids(self) -> list[GroupId]:
+        return [frames.log.group_id for frames in self.groups]
 
     def run(self) -> None:
         file = self._file.file

@@ -24,16 +24,18 @@ class Reclaim:
     `target`: the highest generation that is being emptied, 0 for none. `reserve_bytes`: room in the journal reserved for copies.
     `_holding`: logs with flushed entries that are in no segment.
 
-    Invariant: every log that needs a generation up to `target` is in `_blockers` or in `_unseen`, because new entries go to later generations.
+    Invariant: every log that needs a generation up to `target` is in `_blockers`, `_unseen` or `_to_copy`, because new entries go to later
+    generations. Logs whose entries can only be copied wait in `_to_copy` until all others were seen: they may be committed meanwhile.
     """
 
-    __slots__ = ("_blockers", "_holding", "_journal", "_reserved_when_full", "_unseen", "reserve_bytes", "target")
+    __slots__ = ("_blockers", "_holding", "_journal", "_reserved_when_full", "_to_copy", "_unseen", "reserve_bytes", "target")
 
     def __init__(self, journal: Journal, holding: dict[GroupLog, None]) -> None:
         self._journal = journal
         self._holding = holding
         self._blockers: list[GroupLog] = []
         self._unseen: list[GroupLog] = []
+        self._to_copy: list[GroupLog] | None = None  # None: all logs were seen once
         self._reserved_when_full = False
         self.target = 0
         self.reserve_bytes = 0
@@ -45,7 +47,7 @@ class Reclaim:
         generations = sorted(file.generation for file in self._journal.files if file.generation)
         self.target = self._oldest(generations[:-1]) if disk_full else self._highest_worth_copying(generations[:-2])
         if self.target:
-            self._blockers, self._unseen = [], list(self._holding)
+            self._blockers, self._unseen, self._to_copy = [], list(self._holding), []
             self._update_reserve(disk_full)
 
     def _highest_worth_copying(self, generations: list[int]) -> int:
@@ -71,7 +73,7 @@ class Reclaim:
 
     def _update_reserve(self, disk_full: bool) -> None:
         """Recalculate the room needed for the remaining copies."""
-        size = _bytes_to_copy(self._blockers + self._unseen, self.target, disk_full)
+        size = _bytes_to_copy(self._blockers + self._unseen + (self._to_copy or []), self.target, disk_full)
         self.reserve_bytes, self._reserved_when_full = min(size, self._journal.settings.journal_file_bytes), disk_full
 
     def files_wanted(self, disk_full: bool) -> int:
@@ -83,7 +85,7 @@ class Reclaim:
     def done(self) -> None:
         """Reset the target after a checkpoint has freed the files."""
         self.target = self.reserve_bytes = 0
-        self._blockers, self._unseen = [], []
+        self._blockers, self._unseen, self._to_copy = [], [], None
 
     def blockers(self, disk_full: bool) -> list[GroupLog]:
         """The next logs that still need entries in the generations being emptied. Visits at most `groups_per_step` logs."""
@@ -91,6 +93,11 @@ class Reclaim:
         logs = self._blockers + self._unseen[:room]
         del self._unseen[:room]
         self._blockers = [log for log in logs if (log.durable.needed_generation() or target + 1) <= target]
+        if self._to_copy is not None and self._unseen:
+            self._to_copy += [log for log in self._blockers if not log.has_writable]
+            self._blockers = [log for log in self._blockers if log.has_writable]
+        elif self._to_copy is not None:
+            self._unseen, self._to_copy = self._to_copy, None
         if not self._unseen or disk_full != self._reserved_when_full:  # otherwise the last figure is enough: it can only fall
             self._update_reserve(disk_full)
         return self._blockers

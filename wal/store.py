@@ -172,7 +172,7 @@ class WalStore:
             self._close_files()
 
     def _close_cleanly(self) -> None:
-        if self._checkpoints.draft is not None:
+        if self._checkpoints.begun:
             self._checkpoint_now()
         while (job := self._plan_write_behind(self._write_behind.unwritten())) is not None:
             job.run()
@@ -533,7 +533,7 @@ class WalStore:
         """
         reclaim = self._reclaim
         blockers = reclaim.blockers(self.disk_full)
-        writable = [] if self.disk_full else [log for log in blockers if log.writable_index > log.durable.segments.written_index]
+        writable = [] if self.disk_full else [log for log in blockers if log.has_writable]
         if writable:
             return self._plan_write_behind(writable)
         if reclaim.is_searching:

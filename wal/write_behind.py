@@ -70,7 +70,7 @@ class WriteBehind:
 
     def unwritten(self) -> list[GroupLog]:
         """Logs with at least one entry to write."""
-        return [log for log in self.holding if log.writable_index > log.durable.segments.written_index]
+        return [log for log in self.holding if log.has_writable]
 
     def largest(self) -> list[GroupLog]:
         """The logs with the most bytes to write, as many as one job takes. Each call compares the next `groups_per_step` logs."""

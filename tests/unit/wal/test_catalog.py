@@ -14,11 +14,11 @@ from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payload
 from wal import inspect
 from wal.catalog import shared_span
 from wal.checkpoint import Checkpoint, read_checkpoint
+from wal.checkpoint_draft import record_of
 from wal.checkpoint_writer import CheckpointWriter
 from wal.errors import DamageError
 from wal.filesystem import read_file
 from wal.group_log import GroupLog
-from wal.checkpoint_draft import record_of
 from wal.memory_filesystem import MemoryFileSystem
 from wal.segment_list import ROW
 from wal.store import WalStore

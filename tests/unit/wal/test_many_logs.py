@@ -1,0 +1,184 @@
+"""Background work on many logs is done in steps, and stays correct when the logs change between two steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from tests.unit.wal.helpers import GROUP, SMALL, add, flush, open_store, payloads, settle, write
+from tests.unit.wal.test_rewriting import Change, rewrite, rolled
+from wal.api import AppliedState
+from wal.checkpoint import GroupRecord
+from wal.durable import DurableLog
+from wal.entry import group_id
+from wal.jobs import CheckpointJob
+from wal.memory_filesystem import MemoryFileSystem
+from wal.store import WalStore
+
+STEP, COUNT = 4, 20
+SETTINGS = replace(SMALL, groups_per_step=STEP)
+
+
+class Logs:
+    """COUNT logs of one topic, each with a committed entry in the journal."""
+
+    def __init__(self) -> None:
+        self.fs = MemoryFileSystem(Random(1))
+        self.store = open_store(self.fs, SETTINGS)
+        self.all = [self.store.create_group(group_id(b"t" * 16, number), "t", b"") for number in range(COUNT)]
+        for log in self.all:
+            log.capture_state = lambda log=log: AppliedState(log.committed_index, b"state")
+            add(log)
+            log.advance_commit(1)
+        settle(self.store)
+
+    def crash(self) -> WalStore:
+        self.fs.crash(Random(1), "none")
+        return open_store(self.fs, SETTINGS)
+
+
+def steps(store: WalStore, until: Callable[[], bool]) -> None:
+    while not until():
+        job = store.next_background()
+        job.run()
+        job.complete()
+
+
+def finish_checkpoint(store: WalStore) -> list[GroupRecord]:
+    while True:
+        job = store.next_background()
+        job.run()
+        job.complete()
+        if isinstance(job, CheckpointJob):
+            return job.checkpoint.groups
+
+
+def test_no_step_visits_all_logs_while_the_journal_comes_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    logs, visits, most = Logs(), [], 0
+    needed = DurableLog.needed_generation
+    monkeypatch.setattr(DurableLog, "needed_generation", lambda durable: visits.append(durable) or needed(durable))
+    busy, store = logs.all[0], logs.store
+    while store._journal.generation < 3 * SETTINGS.journal_files:
+        add(busy, 1, 3000)
+        flush(store)
+        busy.advance_commit(busy.last_index)
+        while (job := store.next_background()) is not None:
+            job.run()
+            job.complete()
+            most = max(most, len(visits))
+            visits.clear()
+    assert 0 < most <= 2 * STEP
+    assert len(store._journal.files) <= SETTINGS.journal_files
+    assert all(len(payloads(log)) == log.last_index > 0 and log.applied_state for log in logs.crash().groups.values())
+
+
+def test_logs_with_uncommitted_entries_do_not_keep_the_others_in_the_journal() -> None:
+    """Their copies wait for a moment without a flush. Under steady load that comes when the journal is full."""
+    store = open_store(MemoryFileSystem(Random(1)), SETTINGS)
+    *idle, busy = [store.create_group(group_id(b"t" * 16, number), "t", b"") for number in range(COUNT)]
+    for log in idle:
+        add(log)
+    for log in idle[STEP:]:
+        log.advance_commit(1)
+    settle(store)
+    while not store._reclaim.target:
+        add(busy, 1, 3000)
+        flush(store)
+        busy.advance_commit(busy.last_index)
+        if not store._reclaim.target:
+            settle(store)
+    add(busy)
+    assert store.next_flush() is not None
+    while (job := store.next_background()) is not None:
+        job.run()
+        job.complete()
+    assert [log.durable.segments.written_index for log in idle] == [0] * STEP + [1] * (len(idle) - STEP)
+
+
+def test_flushes_between_the_steps_of_a_checkpoint_are_not_part_of_it() -> None:
+    """Recovery replays them. If the checkpoint had some of them, they would be applied twice."""
+    logs = Logs()
+    store = logs.store
+    store._checkpoints.wanted = True
+    steps(store, lambda: store._checkpoints.draft is not None)
+    for log in logs.all[:-1]:
+        add(log, term=2)
+        log.save_hard_state(2, 1)
+    store.delete_group(logs.all[-1].group_id)
+    late = store.create_group(GROUP, "late", b"")
+    flush(store)
+    assert [(record.last_index, record.term) for record in finish_checkpoint(store)] == [(1, 0)] * COUNT
+    found = logs.crash()
+    assert not found.quarantined and found.groups.keys() == {log.group_id for log in (*logs.all[:-1], late)}
+    assert all(len(payloads(found.groups[log.group_id])) == 2 for log in logs.all[:-1])
+
+
+def test_a_checkpoint_that_is_wanted_while_one_is_prepared_follows_it() -> None:
+    store = Logs().store
+    store._checkpoints.wanted = True
+    steps(store, lambda: not store._checkpoints.wanted)
+    store._checkpoints.wanted = True
+    assert finish_checkpoint(store) and finish_checkpoint(store)
+
+
+@pytest.mark.parametrize("recording", [False, True])
+def test_closing_during_a_checkpoint_writes_everything(recording: bool) -> None:
+    logs = Logs()
+    checkpoints = logs.store._checkpoints
+    checkpoints.wanted = True
+    steps(logs.store, lambda: checkpoints.draft is not None if recording else checkpoints.begun)
+    for log in logs.all:
+        add(log)
+        log.advance_commit(2)
+    flush(logs.store)
+    logs.store.close()
+    assert [(log.durable.segments.written_index, log.applied_state.index) for log in logs.crash().groups.values()] == [(2, 2)] * COUNT
+
+
+@pytest.mark.parametrize("recording", [False, True])
+def test_a_checkpoint_never_has_compacted_segments_with_the_state_before(recording: bool) -> None:
+    """That state may name aborted transactions whose markers are gone."""
+    fs, store, log = rolled()
+    store.close()
+    store = open_store(fs, replace(SMALL, groups_per_step=1))
+    log, state = store.groups.pop(GROUP), b"before"
+    for number in range(3):
+        store.create_group(group_id(b"t" * 16, number), "t", b"")
+    store.groups[GROUP] = log  # the first to be captured, and the last to be recorded
+    settle(store)
+    log.capture_state, log.captured_commit = lambda: AppliedState(log.committed_index, state), -1
+    store._checkpoints.wanted = True
+    steps(store, lambda: store._checkpoints.draft is not None if recording else log.captured_commit != -1)
+    state = b"after"
+    assert rewrite(log, 12, 23, Change())
+    record = next(record for record in finish_checkpoint(store) if record.topic == "topic")
+    fs.crash(Random(1), "none")
+    compacted = any(info.number > 4 for info in open_store(fs).groups[GROUP].durable.segments)
+    assert (record.applied[1], compacted) == ((b"before", False) if recording else (b"after", True))
+
+
+def test_the_directory_of_a_deleted_topic_is_listed_and_fsynced_once_for_all_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    logs, listed = Logs(), []
+    for log in logs.all:
+        write(logs.store, log, 2, 3000)
+    names = MemoryFileSystem.list
+    monkeypatch.setattr(MemoryFileSystem, "list", lambda fs, path: listed.append(path) or names(fs, path))
+    syncs = logs.fs.syncs
+    for log in logs.all:
+        logs.store.delete_group(log.group_id)
+    settle(logs.store)
+    assert not logs.store.removing_topics() and not any("/wal/t" in path for path in logs.fs.paths())
+    assert listed.count("/d/wal/t") == 2 and logs.fs.syncs - syncs < COUNT
+
+
+def test_the_store_lists_its_quarantined_logs() -> None:
+    logs = Logs()
+    for log in logs.all[:3]:
+        log.quarantine("a checksum is wrong")
+    logs.all[0].quarantine("")
+    logs.store.delete_group(logs.all[1].group_id)
+    settle(logs.store)
+    assert list(logs.store.quarantined) == list(logs.crash().quarantined) == [logs.all[2].group_id]
