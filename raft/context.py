@@ -17,7 +17,6 @@ class Context:
     """The dicts are ordered sets of group ids.
 
     touched: the core has received something since the last turn.
-    staged: the log may have changes that are not in a flush yet.
     dirty: the state machine has something to propose.
     commit_to_send: led groups; some followers have not been sent the newest commit index.
     unsettled: led groups; a connected follower is not replicating.
@@ -37,7 +36,6 @@ class Context:
         self.stopped = False
         self.turn_scheduled = False
         self.touched: dict[GroupId, None] = {}
-        self.staged: dict[GroupId, None] = {}
         self.dirty: list[GroupId] = []
         self.commit_to_send: dict[GroupId, None] = {}
         self.unsettled: dict[GroupId, None] = {}
@@ -58,7 +56,6 @@ class Context:
     def touch(self, group: GroupId) -> None:
         """Check the group in the next turn, because its core has received something."""
         self.touched[group] = None
-        self.staged[group] = None
         if not self.turn_scheduled:
             self.schedule_turn()
 
@@ -76,7 +73,6 @@ class Context:
     def forget(self, group: GroupId) -> None:
         """Remove a closed group."""
         self.touched.pop(group, None)
-        self.staged.pop(group, None)
         self.active.pop(group, None)
         self.not_leading(group)
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from raft import log_messages
 from raft.api import Clock, Disk, DriverEvents, Lane, Network, StateMachine
+from raft.backlog import Backlog
 from raft.catching_up import CatchingUp
 from raft.context import Context
 from raft.core.core import CoreLimits, RaftCore, Role
@@ -58,6 +59,8 @@ class DriverSettings(NamedTuple):
     max_catch_up_bytes: int = 64 << 20
     """Entries in memory for followers, over all peers: being read from disk or waiting to be sent. Above it no more old entries are read."""
     max_uncommitted_entries: int = 100_000
+    groups_per_step: int = 500
+    """See `raft.backlog`."""
     gather_ms: int = 20
     """Records that arrive during a flush wait for its end and become one entry. After this time they are sent anyway: other disks may be faster."""
 
@@ -80,9 +83,10 @@ class Driver:
         self.catching_up = CatchingUp(context, self.groups, settings.max_waiting_bytes, settings.max_catch_up_bytes)
         dropped = self.catching_up.append_dropped
         self.post = Post(context, identity, world.network, settings.max_message_bytes, settings.max_waiting_bytes, dropped)
-        self.elections = Elections(context, self.groups, world.random, self.post, events.on_peer_silent)
+        self._backlog = Backlog(context, self.groups, settings.groups_per_step)
+        self.elections = Elections(context, self.groups, world.random, self.post, self._backlog, events.on_peer_silent)
         self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)
-        self._sessions = Sessions(context, self.groups, self.post, self.elections, world.network, events)
+        self._sessions = Sessions(context, self.groups, self.post, self.elections, self._backlog, world.network, events)
         receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events)
         self.ask = receiving.ask
         # Methods of `raft.api.NetworkHandler`, bound directly to save a call per message.
@@ -160,6 +164,8 @@ class Driver:
         if context.stopped:
             return
         try:
+            if self._backlog.waiting:
+                self._backlog.step()
             if context.dirty and not self.flushing.busy:
                 self._propose()
             due, context.touched = context.touched, {}
@@ -217,7 +223,6 @@ class Driver:
                     group.uncommitted.append((group.log.last_index, size))
                     context.uncommitted_bytes += size
                     context.uncommitted_entries += 1
-                    context.staged[group_id] = None
                     context.touched[group_id] = None
 
     def _process(self, group: RaftGroup) -> None:
@@ -294,13 +299,13 @@ class Driver:
         return self.flushing.at_rest and not self.context.touched and not self.elections.has_timers
 
     def _set_timer(self, now: int) -> None:
-        """Replace the timer of the next tick. An idle driver sleeps until a turn has work, or for one and a half heartbeat intervals."""
+        """Replace the timer of the next tick. An idle driver sleeps until a turn has work, or for two heartbeat intervals."""
         timing, woken = self._timing, self._sleeping
         self._timer += 1
         self._sleeping = self._is_idle()
         delay_ms = timing.tick_interval
         if self._sleeping:
-            delay_ms = self._next_beat_ms + timing.beat_interval // 2 - now
+            delay_ms = self._next_beat_ms + timing.beat_interval - now
         elif woken:  # followers wake up together when their leader dies; if they ticked together, they would often split the votes
             delay_ms -= (now - self._last_tick_ms) % timing.tick_interval
         self.clock.call_later(delay_ms, partial(self._tick, self._timer))

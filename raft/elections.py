@@ -12,10 +12,11 @@ from random import Random
 
 from raft import log_messages
 from raft.api import Lane
+from raft.backlog import Backlog
 from raft.context import Context
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
-from raft.core.replica_id import node_of
+from raft.core.replica_id import NO_NODE, node_of
 from raft.group import RaftGroup
 from raft.peer import FEW_PEERS, NEVER, Peer
 from raft.post import Post
@@ -37,27 +38,37 @@ MS_PER_ELECTION = 1
 """Each group that waits for a leader makes the election timeouts longer, so that two replicas of a group seldom campaign at the same time."""
 OPEN_ELECTIONS_MAX = 100
 """Elections of partitions that run at the same time. The next one starts when one ends, so thousands of groups do not overload a slow node."""
+CONGESTED_ELECTIONS_MAX = 10
+"""The same while a peer is congested."""
 
 
 class Elections:
     """Election timers and followers of one driver.
 
     Invariants: a group that follows a peer (`RaftGroup.followed`) has no armed election timer. A group that may campaign and neither follows nor
-    leads has one, or is in `_waiting` until another peer responds.
+    leads has one, gets one from the backlog, or is in `_waiting` until another peer responds.
     """
 
     def __init__(
-        self, context: Context, groups: dict[GroupId, RaftGroup], random: Random, post: Post, on_peer_silent: Callable[[int, bool], None]
+        self,
+        context: Context,
+        groups: dict[GroupId, RaftGroup],
+        random: Random,
+        post: Post,
+        backlog: Backlog,
+        on_peer_silent: Callable[[int, bool], None],
     ) -> None:
         """`on_peer_silent(node, silent)`: a connected peer has stopped or resumed sending heartbeats."""
         self._context = context
         self._groups = groups
         self._random = random
         self._post = post
+        self._backlog = backlog
         self._on_peer_silent = on_peer_silent
         self._timers = context.timers
         self._timing = context.timing
         self._repeated = log_messages.Repeated()
+        self._crowd_ms = 0  # the most that an armed timer may be longer because of other groups
         self._waiting: dict[GroupId, None] = {}  # groups whose campaign could not win, because no majority responds
 
     # Following
@@ -81,13 +92,17 @@ class Elections:
             group.orphaned_by.orphans.discard(group.group_id)
             group.orphaned_by = None
 
-    def release_followers(self, peer: Peer, notify: bool = False) -> set[GroupId]:
-        """The peer's heartbeats no longer count: arm the election timers of all groups that follow it.
+    def release_followers(self, peer: Peer) -> None:
+        """The peer's heartbeats no longer count: arm the election timers of all groups that follow it."""
+        self._backlog.add("timeout", peer.node, self._orphan_followers(peer, False), self._arm_orphan)
 
-        `notify`: the session continues. Notify the peer, or it would count our responses to late heartbeats as confirmations. Returns these groups.
+    def _orphan_followers(self, peer: Peer, notify: bool) -> list[GroupId]:
+        """Stop following the peer, in all groups at once. Returns these groups; the caller arms their timers.
+
+        `notify`: the session continues. Notify the peer, or it would count our responses to late heartbeats as confirmations.
         """
-        released, peer.following = peer.following, set()
-        for group_id in sorted(released):
+        released, peer.following = sorted(peer.following), set()
+        for group_id in released:
             group = self._groups.get(group_id)
             if group is not None:
                 group.followed = None
@@ -95,10 +110,13 @@ class Elections:
                 self._clear_orphan(group)
                 group.orphaned_by = peer
                 peer.orphans.add(group_id)
-                self.arm(group)
                 if notify:
                     self._notify_unfollowed(group, peer)
         return released
+
+    def _arm_orphan(self, group: RaftGroup) -> None:
+        if group.orphaned_by is not None:  # otherwise it has a leader again
+            self.arm(group)
 
     def _notify_unfollowed(self, group: RaftGroup, peer: Peer) -> None:
         """Notify the peer before we respond to its next heartbeat, so that the response does not count for this group."""
@@ -110,13 +128,13 @@ class Elections:
     def peer_refused(self, peer: Peer) -> None:
         """The peer's process has ended: groups that it led campaign after a short timeout. If the peer is alive after all, the pre-vote fails."""
         peer.refused = True
-        released = self.release_followers(peer, True)
-        for group_id in sorted(peer.orphans):
+        self._orphan_followers(peer, True)
+        orphans = sorted(peer.orphans)
+        for group_id in orphans:
             group = self._groups.get(group_id)
             if group is not None and group.core.role != Role.LEADER:
                 group.contact_ms = NEVER
-                if group_id not in released:
-                    self.arm(group)
+        self._backlog.add("timeout", peer.node, orphans, self._arm_orphan)
 
     def heard(self, peer: Peer) -> None:
         """A heartbeat from the peer has arrived."""
@@ -128,6 +146,7 @@ class Elections:
     def check_peer(self, peer: Peer, now: int) -> None:
         """Check whether the peer still sends heartbeats and responds to ours. Called in each heartbeat round."""
         timeout = self._timing.election_timeout_min
+        peer.check_congestion(now, self._timing)
         if peer.into[Lane.CONTROL]:
             silence = now - peer.heard_ms
             delay = 0 if peer.following or len(self._context.peers) <= FEW_PEERS else self._timing.rare_beat_delay
@@ -143,13 +162,13 @@ class Elections:
     def peer_fell_silent(self, peer: Peer, now: int) -> None:
         """The peer is connected, but has sent no heartbeat for an election timeout. The groups that follow it campaign after a random delay only."""
         log.info("no heartbeat from node %d for %d ms", peer.node, now - peer.heard_ms)
-        released = sorted(peer.following)
-        self.release_followers(peer, True)
-        spread = max(1, self._timing.election_timeout_max - self._timing.election_timeout_min)
-        for group_id in released:
-            group = self._groups.get(group_id)
-            if group is not None and self._timers.is_armed(group.group_id, TimerKind.ELECTION):
-                self._timers.arm(group.group_id, TimerKind.ELECTION, now + self._random.randrange(spread))
+        self._backlog.add("campaign", peer.node, self._orphan_followers(peer, True), self._campaign_soon)
+
+    def _campaign_soon(self, group: RaftGroup) -> None:
+        self._arm_orphan(group)
+        if group.orphaned_by is not None and self._timers.is_armed(group.group_id, TimerKind.ELECTION):
+            spread = max(1, self._timing.election_timeout_max - self._timing.election_timeout_min)
+            self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + self._random.randrange(spread))
 
     def _follow_or_wait(self, group: RaftGroup) -> None:
         """The term, role or leader of a group that we do not lead has changed: stop following the former leader, and arm the election timer."""
@@ -195,8 +214,22 @@ class Elections:
             if group.contact_ms == NEVER and core.vote:
                 low += min(crowd, high - low)  # after a restart, the leader of the last term campaigns first: it has voted for itself
             high += crowd
-        backoff = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX)
-        self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + backoff * self._random.randrange(low, high))
+            self._crowd_ms = max(self._crowd_ms, crowd)
+        backoff, now = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX), self._context.clock.now_ms()
+        group.campaign_from_ms = now + backoff * low
+        self._timers.arm(group.group_id, TimerKind.ELECTION, now + backoff * self._random.randrange(low, high))
+
+    def _shorten_timers(self, now: int) -> None:
+        """Most groups that waited for a leader have one. The timers of the others were made longer for a crowd that is gone: draw them again."""
+        self._crowd_ms = self._timers.elections * MS_PER_ELECTION
+        spread = max(1, self._timing.election_timeout_max - self._timing.election_timeout_min) + self._crowd_ms
+
+        def shorten(group: RaftGroup) -> None:
+            if self._timers.is_armed(group.group_id, TimerKind.ELECTION) and group.leaderless_terms <= 2:  # not if it backs off
+                from_ms = max(self._context.clock.now_ms(), group.campaign_from_ms)
+                self._timers.arm(group.group_id, TimerKind.ELECTION, from_ms + self._random.randrange(spread))
+
+        self._backlog.add("shorten", NO_NODE, self._timers.elections_after(now + spread), shorten)
 
     def prefer(self, group: RaftGroup) -> None:
         """This replica is the preferred first leader of a new group: campaign at once."""
@@ -221,18 +254,30 @@ class Elections:
     def expire(self, now: int) -> None:
         """Fire the timers that are due. Elections of partitions start only up to OPEN_ELECTIONS_MAX."""
         self._repeated.close(now)
+        if self._crowd_ms > OPEN_ELECTIONS_MAX * MS_PER_ELECTION and self._crowd_ms > 2 * self._timers.elections * MS_PER_ELECTION:
+            self._shorten_timers(now)
         for group_id, kind in self._timers.take_due(now):
             self._fire(group_id, kind)
         opened = self._context.electing
         while opened and now - next(iter(opened.values())) > self._timing.election_timeout_min // 2:
             del opened[next(iter(opened))]  # no result yet, perhaps because its voters have not opened the group: free the place
-        for _ in range(OPEN_ELECTIONS_MAX):
-            if len(opened) >= OPEN_ELECTIONS_MAX:
+        most = CONGESTED_ELECTIONS_MAX if self._is_congested() else OPEN_ELECTIONS_MAX
+        for _ in range(most):
+            if len(opened) >= most:
                 return
             due = self._timers.take_election(now)
             if due is None:
                 return
             self._fire(due, TimerKind.ELECTION)
+
+    def _is_congested(self) -> bool:
+        """Whether a peer is congested. Silent ones do not count: they may be frozen, and their groups need new leaders."""
+        return any(peer.congested and not peer.silent for peer in self._context.peers.values())
+
+    @property
+    def busy(self) -> bool:
+        """Whether more groups wait for an election than may run one at the same time."""
+        return self._timers.elections > OPEN_ELECTIONS_MAX
 
     def forget(self, group: RaftGroup) -> None:
         """Remove a closed group."""
@@ -281,15 +326,21 @@ class Elections:
                 near.append(replica)
         return core.is_quorum(near)
 
-    def peer_answers(self, peer: Peer) -> None:
-        """The peer responds to our heartbeats, for the first time or again: retry elections that had too few voters."""
-        peer.silent = False
-        waiting, self._waiting = self._waiting, {}
-        spread = self._timing.refused_timeout_max
-        for group_id in waiting:
-            group = self._groups.get(group_id)
-            if group is not None and group.followed is None and group.core.role != Role.LEADER:
-                self._timers.arm(group_id, TimerKind.ELECTION, self._context.clock.now_ms() + self._random.randrange(spread))
+    def answered(self, peer: Peer, beat: int) -> None:
+        """The peer has responded to a heartbeat. If it does so in time, for the first time or again, retry elections that had too few voters."""
+        now = self._context.clock.now_ms()
+        peer.beat_answered(beat, now)
+        if peer.congested:
+            peer.check_congestion(now, self._timing)
+        if peer.silent and peer.acked_ms != NEVER and now - peer.acked_ms <= self._timing.election_timeout_min:
+            peer.silent = False
+            waiting, self._waiting = self._waiting, {}
+            self._backlog.add("retry", peer.node, list(waiting), self._retry)
+
+    def _retry(self, group: RaftGroup) -> None:
+        if group.followed is None and group.core.role != Role.LEADER:
+            delay_ms = self._random.randrange(self._timing.refused_timeout_max)
+            self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + delay_ms)
 
     # Roles
 
@@ -370,9 +421,17 @@ class Elections:
 
     def watch_led_with(self, peer: Peer) -> None:
         """The peer may be lost: check the quorum of every group that we lead and that has a replica there."""
-        for group in self._groups.values():
+        confirmed_ms = peer.acked_ms
+
+        def watch(group: RaftGroup) -> None:
             if group.core.role == Role.LEADER and any(node_of(replica) == peer.node for replica in group.core.progress):
-                group.watch_quorum()
+                group.watch_quorum(confirmed_ms)
+
+        self._backlog.add("quorum", peer.node, self.led(), watch)
+
+    def led(self) -> list[GroupId]:
+        """The groups that we lead."""
+        return [group_id for group_id, group in self._groups.items() if group.core.role == Role.LEADER]
 
     def _check_quorum(self, group: RaftGroup) -> None:
         if group.core.role != Role.LEADER:

@@ -122,14 +122,11 @@ class Flushing:
         self._sealed = self._sealed and not job.size_bytes  # a seal is a flush without entries
         self._started_ms = self._clock.now_ms()
         self._behind, self._waiting = self._waiting, []
-        flushed, context.staged = context.staged, {}
         complete = not store.has_staged()
-        if not complete:
-            context.staged.update(flushed)
         seen = [(peer, peer.data_seen) for peer in context.peers.values()]
-        context.disk.submit_flush(job, lambda error: self._done(job, flushed, seen, complete, error))
+        context.disk.submit_flush(job, lambda error: self._done(job, seen, complete, error))
 
-    def _done(self, job: Flush, flushed: dict[GroupId, None], seen: list[tuple[Peer, int]], complete: bool, error: BaseException | None) -> None:
+    def _done(self, job: Flush, seen: list[tuple[Peer, int]], complete: bool, error: BaseException | None) -> None:
         context, store = self._context, self._store
         if context.stopped:
             return
@@ -144,7 +141,7 @@ class Flushing:
                 peer.data_flushed = max(peer.data_flushed, min(number, peer.data_seen))
             waiting, self._behind = self._behind, []
             self._release(waiting, complete)
-            for group_id in flushed:
+            for group_id in job.group_ids():
                 group = self._groups.get(group_id)
                 if group is not None:
                     group.core.on_flushed()

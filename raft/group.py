@@ -56,6 +56,7 @@ class RaftGroup:
         "_on_damage",
         "applied_index",
         "at_end",
+        "campaign_from_ms",
         "campaigns",
         "closed",
         "contact_ms",
@@ -108,6 +109,7 @@ class RaftGroup:
         self.closed = False
         self.dirty = False
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
+        self.campaign_from_ms = 0  # the earliest time that its election timer could have drawn
         self.campaigns = 0  # elections started since a leader was known
         self.leaderless_terms = 0  # terms that have begun since a leader was known
         self.preferred = False  # new group, and this replica is its preferred leader: campaign without waiting
@@ -180,16 +182,16 @@ class RaftGroup:
         contact = self.quorum_contact_ms(now)
         return contact != NEVER and contact + self._context.timing.lease > now
 
-    def watch_quorum(self) -> None:
+    def watch_quorum(self, confirmed_ms: int = NEVER) -> None:
         """Check-quorum: arm a timer that steps down if no majority has confirmed our leadership for an election timeout.
 
-        Called when a member may be lost: it disconnects, falls silent or stops following. Call it before the member's last confirmation is deleted.
-        Because every such event starts a check, a check that finds a majority does not have to be repeated.
+        Called when a member may be lost: it disconnects, falls silent or stops following. Call it before the member's last confirmation is deleted,
+        or pass its time as `confirmed_ms`. Because every such event starts a check, a check that finds a majority does not have to be repeated.
         """
         context = self._context
         if not context.timers.is_armed(self.group_id, TimerKind.CHECK_QUORUM):
             now = context.clock.now_ms()
-            contact = self.quorum_contact_ms(now)
+            contact = max(self.quorum_contact_ms(now), confirmed_ms)
             context.timers.arm(self.group_id, TimerKind.CHECK_QUORUM, (now if contact == NEVER else contact) + context.timing.election_timeout_min)
 
     def read_index(self, done: Callable[[int], None]) -> None:

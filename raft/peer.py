@@ -40,6 +40,11 @@ class Timing(NamedTuple):
         return min(6 * self.beat_interval, self.election_timeout_min // 2)
 
     @property
+    def congested_after(self) -> int:
+        """Delay of a heartbeat's response from which a node sends less to that peer (docs/adr/0062)."""
+        return self.election_timeout_min // 5
+
+    @property
     def rare_beat_delay(self) -> int:
         """How much later than usual a peer that follows none of our groups may get a heartbeat (docs/adr/0061)."""
         return max(self.suspect_after // 2 - self.beat_interval, 0)
@@ -66,11 +71,13 @@ class Peer:
         "beat_to_answer",
         "beats",
         "carried",
+        "congested",
         "data_acked",
         "data_echoed",
         "data_flushed",
         "data_seen",
         "data_sent",
+        "fastest_ms",
         "following",
         "heard_ms",
         "incarnation",
@@ -104,6 +111,8 @@ class Peer:
         self.beat_to_answer = 0
         self.acked_ms = NEVER
         self.responded_ms = NEVER  # the same over all sessions; only for reports, never for a lease
+        self.fastest_ms = NEVER  # shortest round trip of a heartbeat in this session
+        self.congested = False  # see `check_congestion`
         self.agreed: dict[GroupId, int] = {}
         self.heard_ms = NEVER
         self.following: set[GroupId] = set()
@@ -129,13 +138,20 @@ class Peer:
         self.beats.append((self.beat, now_ms))
         return self.beat
 
-    def beat_answered(self, number: int) -> None:
+    def beat_answered(self, number: int, now_ms: int) -> None:
         """The peer has responded to heartbeat `number`: record when it was sent. Numbers of earlier sessions are ignored."""
         beats = self.beats
         while beats and beats[0][0] <= number:
             found, sent_ms = beats.popleft()
             if found == number and sent_ms > self.acked_ms:
                 self.acked_ms = self.responded_ms = sent_ms
+                if self.fastest_ms == NEVER or now_ms - sent_ms < self.fastest_ms:
+                    self.fastest_ms = now_ms - sent_ms
+
+    def check_congestion(self, now_ms: int, timing: Timing) -> None:
+        """The peer is congested while a heartbeat has waited for much longer than the network needs: one of the two nodes has more messages than
+        it can handle. They wait in buffers that neither node sees. If more were sent, heartbeats would be late and all leaders would step down."""
+        self.congested = bool(self.beats) and now_ms - self.beats[0][1] > max(self.fastest_ms, 0) + timing.congested_after
 
     def outgoing_reset(self, lane: Lane) -> None:
         """Reset the state of our own session of `lane`."""
@@ -146,7 +162,8 @@ class Peer:
         else:
             self.agreed.clear()
             self.beats.clear()
-            self.acked_ms = NEVER
+            self.acked_ms = self.fastest_ms = NEVER
+            self.congested = False
 
     def incoming_reset(self, lane: Lane) -> None:
         """Reset the state of the peer's session of `lane`."""

@@ -108,12 +108,13 @@ class Post:
     def send(self) -> None:
         """Send the outboxes of all connections that are ready. The others collect more, so that a busy connection carries fewer, larger messages.
 
-        Responses to a peer's appends are sent together with our appends to that peer, if there are any. This saves a message.
+        Responses to a peer's appends are sent together with our appends to that peer, if there are any. This saves a message. A congested peer gets
+        requests of the control lane only with heartbeats.
         """
         ready = self.network.ready
         for peer in self.peers.values():
             requests, answers = peer.requests, peer.answers
-            if requests[CONTROL] and ready(peer.node, CONTROL, True):
+            if requests[CONTROL] and not peer.congested and ready(peer.node, CONTROL, True):
                 self._send_batch(peer, CONTROL, Batch(self._last_requests(peer)))
             beat = peer.beat_to_answer
             if (beat or answers[CONTROL]) and ready(peer.node, CONTROL, False):

@@ -90,9 +90,7 @@ class Receiving:
                 if group is not None and message.receiver == group.core.replica:
                     self._step_answer(group, peer, message)
             if lane == Lane.CONTROL and batch.beat:
-                peer.beat_answered(batch.beat)
-                if peer.silent:
-                    self._elections.peer_answers(peer)
+                self._elections.answered(peer, batch.beat)
                 for group_id in list(context.confirming):
                     group = self._groups.get(group_id)
                     if group is not None:
@@ -183,8 +181,8 @@ class Receiving:
         """The group's core has received something: check the group in the next turn."""
         if group.serving and group.core.role != Role.LEADER:
             self._elections.role_changed(group)  # a deposed leader stops serving at once, because requests may arrive before the next turn
-        context, group_id = self._context, group.group_id
-        context.touched[group_id] = context.staged[group_id] = None  # like `Context.touch`; inlined, because this runs for each message
+        context = self._context
+        context.touched[group.group_id] = None  # like `Context.touch`; inlined, because this runs for each message
         if not context.turn_scheduled:
             context.schedule_turn()
 

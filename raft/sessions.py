@@ -6,8 +6,8 @@ A session is one connection for one lane. The node that opens it sends requests 
 from __future__ import annotations
 
 from raft.api import DriverEvents, Lane, Network
+from raft.backlog import Backlog
 from raft.context import Context
-from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.elections import Elections
 from raft.group import RaftGroup
@@ -25,6 +25,7 @@ class Sessions:
         groups: dict[GroupId, RaftGroup],
         post: Post,
         elections: Elections,
+        backlog: Backlog,
         network: Network,
         events: DriverEvents,
     ) -> None:
@@ -32,6 +33,7 @@ class Sessions:
         self._groups = groups
         self._post = post
         self._elections = elections
+        self._backlog = backlog
         self._network = network
         self._events = events
         self._registered: frozenset[int] = frozenset()
@@ -40,7 +42,7 @@ class Sessions:
         """Set the other nodes of the cluster, as the metadata has them."""
         peers = self._context.peers
         self._registered = nodes
-        for node in sorted(nodes - peers.keys()):
+        for node in sorted(nodes.difference(peers)):
             peers[node] = Peer(node)
         for node in sorted(peers.keys() - nodes):
             self._forget_stranger(peers[node])
@@ -70,23 +72,33 @@ class Sessions:
             return
         peer.outgoing_reset(lane)
         peer.out[lane] = True
-        self._introduce(peer, lane)
         if lane == Lane.CONTROL:
+            self._announce(peer)
             self._post.repeat_news(peer)
             self._post.beat(peer)
+        else:
+            self._probe(peer)
 
-    def _introduce(self, peer: Peer, lane: Lane) -> None:
-        """We have opened a session: announce the groups that we lead (control), or probe where the logs match (data)."""
-        for group in self._groups.values():
-            if group.core.role == Role.LEADER:
-                for replica in group.core.progress:
-                    if node_of(replica) == peer.node:
-                        if lane == Lane.CONTROL:
-                            group.core.heartbeat(replica)
-                        else:
-                            group.core.peer_reset(replica)
-                            self._context.unsettled[group.group_id] = None
-                        group.touch()
+    def _announce(self, peer: Peer) -> None:
+        """We have opened a control session: announce the groups that we lead."""
+
+        def announce(group: RaftGroup) -> None:
+            for replica in group.core.progress:
+                if node_of(replica) == peer.node:
+                    group.core.heartbeat(replica)
+                    group.touch()
+
+        self._backlog.add("announce", peer.node, self._elections.led(), announce)
+
+    def _probe(self, peer: Peer) -> None:
+        """We have opened a data session: probe where the logs match. All groups at once, because nothing may be counted from before."""
+        for group_id in self._elections.led():
+            group = self._groups[group_id]
+            for replica in group.core.progress:
+                if node_of(replica) == peer.node:
+                    group.core.peer_reset(replica)
+                    self._context.unsettled[group_id] = None
+                    group.touch()
 
     def lost(self, node: int, lane: Lane, outgoing: bool, refused: bool) -> None:
         """`refused`: the peer's port refuses connections, so its process has ended."""

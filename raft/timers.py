@@ -63,6 +63,11 @@ class Timers:
         """Remove and return the timers that are due, except elections of partitions; at most TIMERS_PER_TICK timers of partitions."""
         return self._take(self._meta, now_ms, len(TimerKind)) + self._take(self._others, now_ms, TIMERS_PER_TICK)
 
+    def elections_after(self, time_ms: int) -> list[GroupId]:
+        """The partitions whose election timers are due after `time_ms`."""
+        armed = self._armed
+        return [group for due_ms, sequence, kind, group in self._elections if due_ms > time_ms and armed.get((group, kind)) == sequence]
+
     def take_election(self, now_ms: int) -> GroupId | None:
         """Remove and return the partition whose election is overdue for the longest time; None if none is due."""
         due = self._take(self._elections, now_ms, 1)

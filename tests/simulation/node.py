@@ -57,6 +57,7 @@ SEGMENT_BYTES = 12 << 10
 """Of topics, less than the node's largest size: partitions begin segments all the time."""
 LIMITS = CoreLimits(max_message_bytes=8 << 10, max_in_flight_messages=8, max_in_flight_bytes=32 << 10, max_message_entries=4)
 SETTINGS = DriverSettings(
+    groups_per_step=1,
     timing=Timing(),
     limits=LIMITS,
     max_proposal_bytes=4 << 10,

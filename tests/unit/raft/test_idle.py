@@ -26,11 +26,11 @@ def follow(stage: Stage, milliseconds: int) -> None:
 def test_it_wakes_up_only_to_send_heartbeats(stage: Stage) -> None:
     follow(stage, 1_000)
     timers, beats = stage.clock.timers_set, stage.driver.peers[2].beat
-    follow(stage, 15 * TIMING.beat_interval)
+    follow(stage, 20 * TIMING.beat_interval)
     assert stage.clock.timers_set - timers == stage.driver.peers[2].beat - beats == 10
 
 
-@pytest.mark.parametrize("idle_ms", range(1_000, 1_120, 17))
+@pytest.mark.parametrize("idle_ms", range(1_000, 1_160, 23))
 def test_an_election_does_not_wait_for_the_end_of_the_sleep(stage: Stage, idle_ms: int) -> None:
     start_ms = stage.clock.now
     follow(stage, idle_ms)
@@ -65,4 +65,4 @@ def test_in_a_larger_cluster_only_followers_get_every_heartbeat(leader: Stage) -
             times.add(driver.peers[node].beat_ms)
         assert not driver.peers[4].suspected
     gaps = {node: {later - earlier for earlier, later in pairwise(sorted(times)[-6:])} for node, times in sent.items()}
-    assert max(gaps[2]) <= 120 and gaps[4] == {240}
+    assert max(gaps[2]) <= 160 and gaps[4] == {320}
