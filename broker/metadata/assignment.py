@@ -3,14 +3,23 @@
 Placement is greedy. The leader is the broker with the fewest leaders of the topic, then of the cluster. Followers go to racks that the partition does
 not use yet, then to the broker with the fewest followers of the topic, then with the fewest replicas. Ties are broken round-robin from a start
 derived from the topic's id, so that small topics do not all start at the same broker. A broker without a rack counts as its own rack.
+
+Each choice compares all brokers. In a large topic one choice therefore stands for many partitions; otherwise one request could hold the controller
+for seconds.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import BrokerImage, MetadataImage
+
+SINGLE_CHOICES_WORK = 1_500
+"""While partitions times brokers are at most this, each partition gets a choice of its own."""
+ROUND_SHARE = 3
+"""Otherwise a round of choices, one for each broker, places a third of the remaining partitions."""
 
 
 class BrokerLoad:
@@ -25,8 +34,8 @@ class BrokerLoad:
     @classmethod
     def of(cls, assignments: Iterable[Sequence[int]]) -> BrokerLoad:
         load = cls()
-        for replicas in assignments:
-            load.add(replicas)
+        for replicas, times in Counter(map(tuple, assignments)).items():
+            load.add(replicas, times)
         return load
 
     @classmethod
@@ -38,7 +47,7 @@ class BrokerLoad:
         return self.replicas.get(broker, 0) - self.leaders.get(broker, 0)
 
     def add(self, replicas: Sequence[int], change: int = 1) -> None:
-        """Count the replicas of a partition, or with `change` -1 no longer."""
+        """Count the replicas of `change` partitions; a negative number removes them."""
         self.leaders[replicas[0]] = self.leaders.get(replicas[0], 0) + change
         for broker in replicas:
             self.replicas[broker] = self.replicas.get(broker, 0) + change
@@ -74,8 +83,9 @@ def place(
     racks = {broker: brokers[broker].rack or broker for broker in ids}
     topic = BrokerLoad.of(existing)
     placed: list[tuple[int, ...]] = []
-    for number in range(len(existing), len(existing) + count):
-        turn = start + number + number // size  # vary a broker's followers, so that its load spreads when it fails
+    number = len(existing)
+
+    def choose(turn: int) -> tuple[int, ...]:
         leader = min(
             range(size),
             key=lambda i: (
@@ -103,9 +113,17 @@ def place(
             )
             chosen.append(ids[follower])
             used[racks[ids[follower]]] = used.get(racks[ids[follower]], 0) + 1
-        topic.add(chosen)
-        load.add(chosen)
-        placed.append(tuple(chosen))
+        return tuple(chosen)
+
+    while left := count - len(placed):
+        times = 1 if left * size <= SINGLE_CHOICES_WORK else max(1, left // (ROUND_SHARE * size))
+        choices = []
+        for _ in range(min(size, left)):
+            choices.append(choose(start + number + number // size))  # vary a broker's followers, so that its load spreads when it fails
+            topic.add(choices[-1], times)
+            load.add(choices[-1], times)
+            number += 1
+        placed += choices * times
     return placed
 
 

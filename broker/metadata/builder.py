@@ -69,13 +69,15 @@ def topic_image(record: r.TopicCreated) -> TopicImage:
 
 
 class ImageBuilder:
-    """`_state` has the image's fields by name, `_copied` the names of the mappings that may be changed in place."""
+    """`_state` has the image's fields by name, `_copied` the names of the mappings that may be changed in place. `_by_topic`: see
+    `_forget_topic`; dropped when a key is added."""
 
-    __slots__ = ("_copied", "_state")
+    __slots__ = ("_by_topic", "_copied", "_state")
 
     def __init__(self, image: MetadataImage) -> None:
         self._state: dict[str, Any] = {name: getattr(image, name) for name in _FIELDS}
         self._copied: set[str] = set()
+        self._by_topic: dict[str, dict[bytes, list[tuple[GroupId, int]]]] = {}
 
     def image(self, version: int) -> MetadataImage:
         """Return an immutable image. Later changes copy again."""
@@ -134,7 +136,8 @@ class ImageBuilder:
         self._writable("brokers").pop(record.node_id, None)
         for deletion in list(self._state["deleting"].values()):
             self._confirm(deletion, record.node_id)
-        self._forget_removals(lambda _, node_id: node_id == record.node_id)
+        for key in [key for key in self._state["removals"] if key[1] == record.node_id]:
+            del self._writable("removals")[key]
 
     def _topic_created(self, record: r.TopicCreated) -> None:
         known = record.name in self._state["topics"] or record.topic_id in self._state["topics_by_id"]
@@ -153,7 +156,7 @@ class ImageBuilder:
             del self._writable("topics")[topic.name]
         if record.topic_id in self._state["trash"]:
             del self._writable("trash")[record.topic_id]
-        self._forget_removals(lambda group, _: group[:16] == record.topic_id)  # covered by the deletion of the topic
+        self._forget_topic("removals", record.topic_id)  # covered by the deletion of the topic
         if self._state["lost"]:
             self._state["lost"] = frozenset(group for group in self._state["lost"] if group[:16] != record.topic_id)
         if record.pending:
@@ -191,11 +194,16 @@ class ImageBuilder:
 
     def _forget_groups(self, topic_id: bytes) -> None:
         """Drop the replica generations of a deleted topic. Group ids are never reused."""
-        stale = [key for key in self._state["replica_generations"] if key[0][:16] == topic_id]
-        if stale:
-            mapping = self._writable("replica_generations")
-            for key in stale:
-                del mapping[key]
+        self._forget_topic("replica_generations", topic_id)
+
+    def _forget_topic(self, name: str, topic_id: bytes) -> None:
+        """Drop a topic's keys from the mapping `name`, whose keys are (group, broker id). It is searched once for many topics."""
+        if name not in self._by_topic:
+            self._by_topic[name] = {}
+            for key in self._state[name]:
+                self._by_topic[name].setdefault(key[0][:16], []).append(key)
+        for key in self._by_topic[name].pop(topic_id, ()):
+            self._writable(name).pop(key, None)
 
     def _config_changed(self, record: r.ConfigChanged) -> None:
         if record.resource_type == RESOURCE_TOPIC:
@@ -234,20 +242,16 @@ class ImageBuilder:
 
     def _replica_removal(self, record: r.ReplicaRemoval) -> None:
         self._writable("removals")[GroupId(record.group), record.node_id] = record.replica
+        self._by_topic.pop("removals", None)
 
     def _replica_removed(self, record: r.ReplicaRemoved) -> None:
-        self._forget_removals(lambda group, node_id: group == record.group and node_id == record.node_id)
-
-    def _forget_removals(self, gone: Callable[[GroupId, int], bool]) -> None:
-        stale = [key for key in self._state["removals"] if gone(*key)]
-        if stale:
-            mapping = self._writable("removals")
-            for key in stale:
-                del mapping[key]
+        if (record.group, record.node_id) in self._state["removals"]:
+            del self._writable("removals")[record.group, record.node_id]
 
     def _replica_generation(self, record: r.ReplicaGeneration) -> None:
         if record.group:
             self._writable("replica_generations")[GroupId(record.group), record.node_id] = record.generation
+            self._by_topic.pop("replica_generations", None)
         else:
             self._writable("generations")[record.node_id] = record.generation
 

@@ -123,7 +123,7 @@ class LeaderTable:
         for group in groups:
             known = self._groups.get(group, _UNKNOWN)
             if known.leader == NO_LEADER and self._gone.get(group) == node:
-                self._put(group, known._replace(leader=node))
+                self._put(group, _Leadership(known.term, node, known.isr))
 
     def led_by(self, node: int) -> dict[GroupId, int]:
         """Return the groups that `node` leads, with their terms."""
@@ -147,7 +147,8 @@ class LeaderTable:
     def _hide(self, node: int, groups: Iterable[GroupId] | None = None) -> list[GroupId]:
         groups = list(self.led_by(node) if groups is None else groups)
         for group in groups:
-            self._put(group, self._groups[group]._replace(leader=NO_LEADER))
+            known = self._groups[group]
+            self._put(group, _Leadership(known.term, NO_LEADER, known.isr))
             self._gone[group] = node
         return groups
 

@@ -6,6 +6,7 @@ An error concerns only its own topic, as in Kafka. The texts are those of Kafka'
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 
 import msgspec
 
@@ -27,6 +28,12 @@ def first_voters(image: MetadataImage, replicas: tuple[int, ...]) -> tuple[int, 
     """Return the replica ids of a new group's initial voters, () if they equal the broker ids."""
     voters = tuple(replica_of(broker, image.brokers[broker].generation) for broker in replicas)
     return () if voters == replicas else voters
+
+
+def partition_specs(image: MetadataImage, replicas: Sequence[tuple[int, ...]]) -> tuple[r.PartitionSpec, ...]:
+    """Return the records of new partitions with these replicas. Thousands of partitions have only a few different ones."""
+    specs = {chosen: r.PartitionSpec(chosen, first_voters(image, chosen)) for chosen in set(replicas)}
+    return tuple(specs[chosen] for chosen in replicas)
 
 
 class NewTopic(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -91,8 +98,7 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
         configs = draft.policy.validate_topic_configs(spec.configs)
         draft.check_settings(configs, {})
         replicas = self._replicas(spec, draft)
-        partitions = tuple(r.PartitionSpec(chosen, first_voters(image, chosen)) for chosen in replicas)
-        return r.TopicCreated(spec.name, spec.topic_id, partitions, configs)
+        return r.TopicCreated(spec.name, spec.topic_id, partition_specs(image, replicas), configs)
 
     def _replicas(self, spec: NewTopic, draft: Draft) -> list[tuple[int, ...]]:
         if spec.assignments:
@@ -202,7 +208,7 @@ class CreatePartitions(OperationBase, frozen=True, omit_defaults=True):
             draft.release(replicas)
         else:
             image = draft.image
-            draft.add(r.PartitionsAdded(topic.topic_id, tuple(r.PartitionSpec(chosen, first_voters(image, chosen)) for chosen in replicas)))
+            draft.add(r.PartitionsAdded(topic.topic_id, partition_specs(image, replicas)))
         return ItemResult(name=topic.name, topic_id=topic.topic_id)
 
     def _replicas(self, spec: PartitionsSpec, topic: TopicImage, draft: Draft, limit: int) -> list[tuple[int, ...]]:
