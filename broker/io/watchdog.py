@@ -21,6 +21,8 @@ from wal.metrics import Histogram
 log = logging.getLogger("chronik_server")
 
 TICK_MS = 50
+IDLE_TICK_MS, IDLE_SHARE = 250, 0.05
+"""The timer is rarer while the loop works less than this share of the time: each wake-up costs an idle node CPU time."""
 PAUSE_MS = 50
 """Pauses above this are logged. Heartbeats are sent every 80 ms."""
 PAUSE_BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000)
@@ -31,14 +33,17 @@ QUIET_MS = 10_000
 
 
 class LoopWatchdog:
-    """One per node. `busiest()` returns the slowest request since the last call, "" if none was slow."""
+    """One per node. `busiest()` returns the slowest request since the last call, "" if none was slow. `busiest_ms()`: how long
+    it has held the loop. That is a pause, also if it ends before the timer is due."""
 
-    def __init__(self, clock: Clock, busiest: Callable[[], str]) -> None:
+    def __init__(self, clock: Clock, busiest: Callable[[], str], busiest_ms: Callable[[], int] = int) -> None:
         self.pauses_ms = Histogram(PAUSE_BOUNDS_MS)
         self.callback_errors = 0
         self._clock = clock
         self._busiest = busiest
+        self._busiest_ms = busiest_ms
         self._running = False
+        self._interval_ms = TICK_MS
         self._due_ms = 0
         self._loop_s = 0.0
         self._process_s = 0.0
@@ -52,6 +57,7 @@ class LoopWatchdog:
         loop.set_exception_handler(self._on_error)
         self._running = True
         gc.callbacks.append(self._on_collection)
+        self._loop_s, self._process_s = time.thread_time(), time.process_time()
         self._arrange()
 
     def stop(self) -> None:
@@ -60,17 +66,20 @@ class LoopWatchdog:
             gc.callbacks.remove(self._on_collection)
 
     def _arrange(self) -> None:
-        self._due_ms = self._clock.now_ms() + TICK_MS
-        self._loop_s = time.thread_time()
-        self._process_s = time.process_time()
+        self._due_ms = self._clock.now_ms() + self._interval_ms
         self._collected_s = 0.0
-        self._clock.call_later(TICK_MS, self._tick)
+        self._clock.call_later(self._interval_ms, self._tick)
 
     def _tick(self) -> None:
-        if self._running:
-            loop_s, process_s = time.thread_time() - self._loop_s, time.process_time() - self._process_s
-            self.observe(self._clock.now_ms() - self._due_ms, round(1000 * loop_s), round(1000 * process_s), round(1000 * self._collected_s))
-            self._arrange()
+        if not self._running:
+            return
+        loop_s, process_s = time.thread_time(), time.process_time()
+        loop_ms, process_ms = 1000 * (loop_s - self._loop_s), 1000 * (process_s - self._process_s)
+        self._loop_s, self._process_s = loop_s, process_s
+        late_ms = max(self._clock.now_ms() - self._due_ms, self._busiest_ms())
+        self.observe(late_ms, round(loop_ms), round(process_ms), round(1000 * self._collected_s))
+        self._interval_ms = IDLE_TICK_MS if loop_ms < IDLE_SHARE * self._interval_ms else TICK_MS
+        self._arrange()
 
     def _on_collection(self, phase: str, _info: dict[str, int]) -> None:
         """Python begins ("start") or ends a garbage collection. The loop stands still meanwhile, whichever thread collects."""

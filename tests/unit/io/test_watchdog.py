@@ -6,12 +6,13 @@ import asyncio
 import gc
 import time
 from collections.abc import Coroutine
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from broker.io.clock import LoopClock
-from broker.io.watchdog import PAUSE_MS, STARVED_MS, LoopWatchdog
+from broker.io.watchdog import IDLE_TICK_MS, PAUSE_MS, STARVED_MS, TICK_MS, LoopWatchdog
 from broker.network.dispatcher import BUSY_NS
 from broker.network.request import Request
 from tests.clock import ManualClock
@@ -110,3 +111,20 @@ async def test_an_error_in_a_callback_is_counted_and_logged(caplog: pytest.LogCa
     await until(lambda: watchdog.callback_errors)
     watchdog.stop()
     assert len([record for record in caplog.records if record.exc_info]) == 1
+
+
+async def test_an_idle_loop_is_woken_less_often_and_a_slow_request_is_still_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    clock, held_ms = ManualClock(), [0]
+    monkeypatch.setattr("broker.io.watchdog.time", SimpleNamespace(thread_time=lambda: sum(held_ms) / 1000, process_time=float, perf_counter=float))
+    watchdog = LoopWatchdog(clock, lambda: "X", lambda: held_ms[-1])
+    watchdog.start(asyncio.get_running_loop())
+    clock.advance(TICK_MS + 3 * IDLE_TICK_MS)
+    assert watchdog.pauses_ms.count == 4
+    held_ms.append(2 * PAUSE_MS)
+    clock.advance(IDLE_TICK_MS)
+    assert caplog.messages == ["event loop paused for 100 ms, of which it worked 100 ms; slowest request: X"]
+    clock.advance(TICK_MS)
+    assert watchdog.pauses_ms.count == 6
+    watchdog.stop()
