@@ -7,12 +7,13 @@ leadership moves only to an in-sync replica. Replicas of dead brokers never coun
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from broker.metadata.image import MetadataImage, PartitionImage
+from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.tasks import drained_node
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP, GroupId
@@ -210,6 +211,23 @@ def plan_partition(image: MetadataImage, partition: PartitionImage, view: GroupV
     return None
 
 
+class Displaced(NamedTuple):
+    """A partition whose preferred leader could lead it, but does not. `after_ms`: how long that must last before it gets the partition back."""
+
+    group: GroupId
+    leader: int
+    preferred: int
+    after_ms: int
+
+
+def displaced(topic: TopicImage, partition: PartitionImage, leader: int, isr: Sequence[int], alive: frozenset[int]) -> Displaced | None:
+    """None if the leadership stays where it is. During a reassignment it always does."""
+    preferred = partition.replicas[0]
+    if leader == preferred or preferred not in isr or preferred not in alive or leader not in alive or partition.original:
+        return None
+    return Displaced(partition.group_id, leader, preferred, COORDINATOR_REBALANCE_AFTER_MS if topic.internal else REBALANCE_AFTER_MS)
+
+
 class Reconciler:
     """Plans for the whole cluster. Runs on the leader of `__meta` about once per second. Remembers since when brokers are dead and preferred leaders
     in sync."""
@@ -221,29 +239,11 @@ class Reconciler:
         self._fit_since_ms: dict[GroupId, int] = {}
         self._transfer_after_ms: dict[GroupId, int] = {}
 
-    def plan(
-        self,
-        now_ms: int,
-        image: MetadataImage,
-        views: Mapping[GroupId, GroupView],
-        leaders: Mapping[GroupId, tuple[int, tuple[int, ...]]],
-        alive: frozenset[int],
-    ) -> list[Step]:
-        """`views`: groups whose members may have to change, at least `__meta`. `leaders`: (leader's broker id or -1, isr) of all groups; empty if no
-        leadership is to be moved. The steps are independent."""
-        steps: list[Step] = []
+    def plan_meta(self, now_ms: int, image: MetadataImage, view: GroupView, alive: frozenset[int]) -> Step | None:
+        """Return the next step for the group of `__meta`."""
         self._dead_since_ms = {broker: self._dead_since_ms.get(broker, now_ms) for broker in image.brokers.keys() - alive}
         lost = frozenset(broker for broker, since_ms in self._dead_since_ms.items() if now_ms - since_ms >= LOST_AFTER_MS)
-        meta = views.get(META_GROUP)
-        if meta is not None and (step := plan_meta(image, meta, alive, lost)) is not None:
-            steps.append(step)
-        moving: set[GroupId] = set()
-        for group, view in views.items():
-            partition = image.partition_by_id(group)
-            if partition is not None and (step := plan_partition(image, partition, view, alive)) is not None:
-                steps.append(step)
-                moving.add(group)
-        return steps + self.plan_leaders(now_ms, image, leaders, alive, moving)
+        return plan_meta(image, view, alive, lost)
 
     @property
     def waiting(self) -> bool:
@@ -251,37 +251,20 @@ class Reconciler:
         return bool(self._fit_since_ms)
 
     def hold(self, groups: Iterable[GroupId], until_ms: int) -> None:
-        """Do not return the leadership of these groups to their preferred leaders before `until_ms`, because an operator has moved it."""
+        """Do not return the leadership of these groups to their preferred leaders before `until_ms`."""
         self._transfer_after_ms.update(dict.fromkeys(groups, until_ms))
 
-    def plan_leaders(
-        self,
-        now_ms: int,
-        image: MetadataImage,
-        leaders: Mapping[GroupId, tuple[int, tuple[int, ...]]],
-        alive: frozenset[int],
-        moving: Iterable[GroupId] = (),
-    ) -> list[Step]:
-        """Return leadership to the preferred leaders, a few partitions at a time, longest waiting first."""
-        if not leaders:
-            self._fit_since_ms = {}
-            return []
-        busy = frozenset(moving)
-        fit_since_ms: dict[GroupId, int] = {}
-        ready: list[tuple[int, GroupId, int, int]] = []
-        for topic in image.topics.values():
-            after_ms = COORDINATOR_REBALANCE_AFTER_MS if topic.internal else REBALANCE_AFTER_MS
-            for partition in topic.partitions:
-                group, preferred = partition.group_id, partition.replicas[0]
-                leader, isr = leaders.get(group, (-1, ()))
-                if leader in (-1, preferred) or preferred not in isr or preferred not in alive or leader not in alive:
-                    continue
-                since_ms = fit_since_ms[group] = self._fit_since_ms.get(group, now_ms)
-                if now_ms - since_ms >= after_ms and now_ms >= self._transfer_after_ms.get(group, now_ms) and group not in busy:
-                    ready.append((since_ms, group, leader, preferred))
-        self._fit_since_ms = fit_since_ms
+    def plan_leaders(self, now_ms: int, fit: Sequence[Displaced], partitions: int) -> list[Step]:
+        """Return leadership to the preferred leaders, a few partitions at a time, longest waiting first.
+
+        `fit`: all partitions for which `displaced` has a result. `partitions`: how many the cluster has.
+        """
+        self._fit_since_ms = since_ms = {one.group: self._fit_since_ms.get(one.group, now_ms) for one in fit}
         self._transfer_after_ms = {group: at_ms for group, at_ms in self._transfer_after_ms.items() if at_ms > now_ms}
-        ready = sorted(ready)[: min(max(len(leaders) // PARTITIONS_PER_TRANSFER, TRANSFERS_PER_PLAN_MIN), TRANSFERS_PER_PLAN_MAX)]
-        for _, group, _, _ in ready:
-            self._transfer_after_ms[group] = now_ms + REBALANCE_PAUSE_MS
-        return [TransferLeader(group, leader, preferred, "preferred leader is back") for _, group, leader, preferred in ready]
+        ready = [
+            (since_ms[one.group], one) for one in fit if now_ms - since_ms[one.group] >= one.after_ms and one.group not in self._transfer_after_ms
+        ]
+        count = min(max(partitions // PARTITIONS_PER_TRANSFER, TRANSFERS_PER_PLAN_MIN), TRANSFERS_PER_PLAN_MAX)
+        chosen = [one for _, one in heapq.nsmallest(count, ready)]
+        self.hold((one.group for one in chosen), now_ms + REBALANCE_PAUSE_MS)
+        return [TransferLeader(one.group, one.leader, one.preferred, "preferred leader is back") for one in chosen]

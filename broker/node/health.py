@@ -162,7 +162,7 @@ class Health:
             text = "the memory budget is short; connections that hold much memory are not read"
             found.append(Problem("memory_short", DEGRADED, text, "see docs/limits.md; the log names the largest users", node))
         trash = base.image().trash  # their damaged replicas are rebuilt when they are restored
-        damaged_logs = [log for group, log in base.store.groups.items() if log.quarantined and group[:16] not in trash]
+        damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash]
         quarantined = [f"{log.topic}-{log.partition} is quarantined: {log.quarantined}" for log in damaged_logs]
         action = "it is rebuilt from other replicas if there are any; otherwise see docs/membership.md"
         found += [Problem("quarantined", DEGRADED, text, action, node) for text in quarantined[:QUARANTINED_SHOWN_MAX]]

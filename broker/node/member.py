@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.coordinators import STORED_BYTES_MAX
@@ -30,6 +30,7 @@ from broker.replicas.cleaning import Cleaning
 from broker.replicas.copying import Copying
 from broker.replicas.deletion import Deletions
 from broker.replicas.ends import PartitionEnds
+from broker.replicas.expiry import ProducerSweep
 from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.housekeeping import Housekeeping, LagWarnings
@@ -53,8 +54,6 @@ from raft.peer import Timing
 from raft.wire import NodeIdentity
 from wal.entry import META_GROUP, GroupId
 from wal.snapshot import SnapshotStore
-
-PRODUCER_SWEEP_MS = 10_000
 
 
 class Member:
@@ -124,8 +123,8 @@ class Member:
         self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
         self.consumer_lag, self.lags, self.tracing = self._observers(base)
         self.scrubbing = _scrubbing(base)
-        self._next_producer_sweep_ms = 0
-        jobs = (self._watch_groups, self._watch_meta, self._full_disk.run, self._repair.run, self._reconcile)
+        self._producer_sweep = ProducerSweep(self.replicas.by_id)
+        jobs = (self._watch_groups, self._producer_sweep.run, self._watch_meta, self._full_disk.run, self._repair.run, self._reconcile)
         optional = (self._delete_old, self._scrub, self._compact)
         self._housekeeping = Housekeeping(clock, jobs, base.failure.fail, optional, self.replicas.by_id)
         self._serve_calls(base.links)
@@ -197,15 +196,17 @@ class Member:
             return True
         return self._reassignments.is_settled(group) and self.replicas.is_stable(group, gone)
 
-    def _watch_groups(self, now_ms: int) -> None:
-        selected = self.attention.select()
-        self.replicas.sweep_isr(selected)
-        self._lag_warnings.run(selected)
+    def _watch_groups(self, now_ms: int) -> Iterator[None]:
+        yield from self.attention.visit(self._look_at)
         self.copying.run(now_ms)
         self._unreachable.run(now_ms)
-        if now_ms >= self._next_producer_sweep_ms:
-            self._next_producer_sweep_ms = now_ms + PRODUCER_SWEEP_MS
-            self.replicas.tick(now_ms)
+
+    def _look_at(self, groups: Sequence[RaftGroup]) -> None:
+        self.replicas.sweep_isr(groups)
+        self._lag_warnings.run(groups)
+        self._reassignments.lead(groups)
+        self._throttling.update_listed(groups)  # directly after new replicas were added
+        self._producer_sweep.note_active(groups)
 
     def _watch_meta(self, now_ms: int) -> None:
         self.meta.maybe_snapshot(self.meta_group)
@@ -223,13 +224,13 @@ class Member:
     def _compact(self, now_ms: int) -> None:
         self.cleaning.run(now_ms, self.replicas.by_id)
 
-    def _reconcile(self, now_ms: int) -> None:
-        if self._base.machine.serving:
-            self.leadership.reconcile(now_ms, self.attention.selected)
-        self._reassignments.run(self.attention.selected)
-        self._throttling.run(now_ms)  # directly after new replicas were added
+    def _reconcile(self, now_ms: int) -> Iterator[None]:
+        yield from self._reassignments.remove_moved()
+        self._throttling.run(now_ms)
         self._deletions.run()
         self._agreement.run(now_ms, self.replicas.by_id)
+        if self._base.machine.serving:
+            yield from self.leadership.reconcile(now_ms)
 
 
 def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) -> ControllerPolicy:

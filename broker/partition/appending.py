@@ -419,15 +419,17 @@ class Appender:
             self._log_start_waiting.append((offset, done))
             self.group.mark_dirty()
 
-    def tick(self, now_ms: int, producers_max: int) -> None:
-        """On the leader, propose the expiry of producers, and a log start whose command was lost."""
+    def tick(self, now_ms: int, producers_max: int) -> bool:
+        """On the leader, propose the expiry of producers, and a log start whose command was lost. Returns whether there is any."""
         if not self.leading:
-            return
+            return False
         self._maybe_drop_refused()
         self._log_start_proposed = min(self._log_start_proposed, self._marks.log_start_offset)
         self._expired = self._expiry.due(now_ms, self._producers.applied.keys(), self.config.producer_id_expiration_ms, producers_max)
-        if self._expired or self._log_start_wanted > self._marks.log_start_offset:
+        wanted = bool(self._expired) or self._log_start_wanted > self._marks.log_start_offset
+        if wanted:
             self.group.mark_dirty()
+        return wanted
 
     def on_applied(self, index: int) -> None:
         """Send the responses that are due after the watermarks moved. `index`: the last applied entry."""

@@ -286,9 +286,9 @@ class Partition:
     def on_progress(self) -> None:
         self._appender.on_progress()
 
-    def tick(self, now_ms: int, producers_max: int = PRODUCERS_MAX) -> None:
-        """Runs about once per second or less. `now_ms`: the driver's clock. `producers_max`: the longest unused of more producers expire."""
-        self._appender.tick(now_ms, producers_max)
+    def tick(self, now_ms: int, producers_max: int = PRODUCERS_MAX) -> bool:
+        """Returns whether a command waits to be proposed. `now_ms`: the driver's clock. `producers_max`: the longest unused of more expire."""
+        return self._appender.tick(now_ms, producers_max)
 
     def restore(self, state: AppliedState | None) -> int:
         if state is None:

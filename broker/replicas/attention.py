@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 
 from broker.replicas.group_views import alive_nodes
 from raft.driver import Driver
 from raft.group import RaftGroup
+from wal.entry import GroupId
+
+GROUPS_PER_TURN = 200
 
 
 class Attention:
@@ -14,29 +17,27 @@ class Attention:
     returned, and when the metadata has changed.
 
     `is_at_rest(group, gone)`: whether periodic work has nothing to do for the group until one of these events. `gone`: peers that do not respond.
-    `selected`: the result of the last call.
     """
 
-    __slots__ = ("_driver", "_image", "_is_at_rest", "_seen", "selected")
+    __slots__ = ("_driver", "_image", "_is_at_rest", "_restless", "_seen")
 
     def __init__(self, driver: Driver, image: Callable[[], object], is_at_rest: Callable[[RaftGroup, Set[int]], bool]) -> None:
         self._driver = driver
         self._image = image
         self._is_at_rest = is_at_rest
         self._seen: tuple[object, frozenset[int]] | None = None
-        self.selected: Sequence[RaftGroup] = ()
+        self._restless: dict[GroupId, None] = {}
 
-    def select(self) -> Sequence[RaftGroup]:
-        """Return the groups to look at now."""
+    def visit(self, look_at: Callable[[Sequence[RaftGroup]], None]) -> Iterator[None]:
+        """Call `look_at` with the selected groups, some in each turn of the event loop. Part of a job of `Housekeeping`."""
         driver = self._driver
         active, image, alive = driver.context.take_active(), self._image(), alive_nodes(driver)
-        if self._seen is None or self._seen[0] is not image or self._seen[1] != alive:
-            self._seen = image, alive
-            self.selected = list(driver.groups.values())
-        else:
-            gone = driver.peers.keys() - alive
-            for group in self.selected:
-                if not self._is_at_rest(group, gone):
-                    active[group.group_id] = None
-            self.selected = [driver.groups[group_id] for group_id in active if group_id in driver.groups]
-        return self.selected
+        changed = self._seen is None or self._seen[0] is not image or self._seen[1] != alive
+        selected = list(driver.groups if changed else self._restless | active)
+        self._seen, self._restless, gone = (image, alive), {}, driver.peers.keys() - alive
+        for start in range(0, len(selected), GROUPS_PER_TURN):
+            if start:
+                yield
+            groups = [driver.groups[group_id] for group_id in selected[start : start + GROUPS_PER_TURN] if group_id in driver.groups]
+            look_at(groups)
+            self._restless.update((group.group_id, None) for group in groups if not self._is_at_rest(group, gone))

@@ -13,7 +13,7 @@ from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.leaders import LeaderTable
 from broker.replicas.group_views import alive_nodes, view_of
-from broker.replicas.leadership import Leadership
+from broker.replicas.leadership import Leadership, transfer_all
 from raft.core.replica_id import node_of
 from raft.driver import Driver
 from raft.group import RaftGroup
@@ -61,13 +61,13 @@ class FullDisk:
             others = sorted(alive_nodes(self._driver) - {self._driver.identity.node})
             answers = await asyncio.gather(*map(self._has_room, others))
             targets = {node for node, has_room in zip(others, answers, strict=True) if has_room}
-            moved = []
-            for group in led:
+
+            def with_room(group: RaftGroup) -> int | None:
                 view = view_of(group)
                 fit = sorted(targets & {node_of(replica) for replica in view.caught_up & view.voters})
-                if fit and group.serving and self._store.disk_full:
-                    group.transfer_leadership(fit[group.log.partition % len(fit)])
-                    moved.append(group.group_id)
+                return fit[group.log.partition % len(fit)] if fit and self._store.disk_full else None
+
+            moved = await transfer_all(led, with_room) if targets else []
             if moved:
                 log.warning("the disk is full: transferring %d leaderships to nodes with free space", len(moved))
                 await self._leadership.hold(moved, self._leaders.leader_of(META_GROUP)[0])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from functools import partial
 
 from raft.api import Clock
@@ -22,9 +22,12 @@ REPLICAS_PER_INTERVAL = 2_000
 """With more replicas the jobs run less often, because some of them look at all replicas. This keeps the CPU usage of an idle node low."""
 LAG_WARNING_ENTRIES = 10_000
 
+Job = Callable[[int], Iterator[None] | None]
+"""Called with the time in ms. A job for many partitions is a generator: at each `yield` the event loop serves everything else that waits."""
+
 
 class Housekeeping:
-    """Calls all `jobs` with the time in ms, until it is stopped. An exception in a job ends the node.
+    """Runs all `jobs`, one after the other, until it is stopped. An exception in a job ends the node.
 
     The node can do without `optional` jobs for a while: an unexpected error only ends the call, and the job runs again after RETRY_MS. Otherwise one
     setting or one record of `__meta` could stop all nodes, at each start.
@@ -35,7 +38,7 @@ class Housekeeping:
     def __init__(
         self,
         clock: Clock,
-        jobs: Sequence[Callable[[int], None]],
+        jobs: Sequence[Job],
         fatal: Callable[[BaseException], None],
         optional: Sequence[Callable[[int], None]] = (),
         replicas: Sized = (),
@@ -56,19 +59,27 @@ class Housekeeping:
         self._running = False
 
     def _run(self) -> None:
+        self._continue(self._round())
+
+    def _continue(self, steps: Iterator[None]) -> None:
         if not self._running:
             return
         try:
-            now = self._clock.now_ms()
-            for job in self._jobs:
-                job(now)
-            for position, job in enumerate(self._optional):
-                if now >= self._resting.get(position, 0):
-                    self._try(position, job, now)
+            for _ in steps:
+                self._clock.call_soon(partial(self._continue, steps))
+                return
         except Exception as error:  # noqa: BLE001 - an unexpected error ends the node
             self._fatal(error)
             return
         self._clock.call_later(INTERVAL_MS * (1 + len(self._replicas) // REPLICAS_PER_INTERVAL), self._run)
+
+    def _round(self) -> Iterator[None]:
+        for job in self._jobs:
+            yield from job(self._clock.now_ms()) or ()
+        now = self._clock.now_ms()
+        for position, optional in enumerate(self._optional):
+            if now >= self._resting.get(position, 0):
+                self._try(position, optional, now)
 
     def _try(self, position: int, job: Callable[[int], None], now: int) -> None:
         def report(error: Exception) -> None:

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.reconciler import ChangeMembers, Reconciler, Step, TransferLeader
+from broker.metadata.reconciler import ChangeMembers, Displaced, Reconciler, Step, TransferLeader, displaced
 from broker.replicas.group_views import alive_nodes, view_of
 from raft.core.replica_id import node_of
 from raft.driver import Driver
@@ -28,13 +30,19 @@ CALL_TIMEOUT_MS = 2_000
 HOLD_MS = 600_000
 """How long a leadership that an operator has moved stays where it is."""
 HOLD_GROUPS_MAX = 10_000
-HAND_OVER_MS = 1_000
+HAND_OVER_ALL_MS, HAND_OVER_MS = 4_000, 1_000
+"""Time of a stopping node to start the transfers of all its leaderships, and then to wait for the last ones."""
+ELECTIONS_FIRST_MS = 30_000
+"""Leaderships do not return to their preferred leaders while many groups have none, but at most this long: those may never get one."""
+TRANSFERS_AT_ONCE = 200
+POLL_S = 0.02
+PARTITIONS_PER_TURN, TRANSFERS_PER_TURN = 2_000, 10
 
 
 class Leadership:
     """One per node."""
 
-    __slots__ = ("_driver", "_image", "_leaders", "_links", "_reconciler", "_seen", "_settings", "_tasks")
+    __slots__ = ("_busy_since_ms", "_driver", "_image", "_leaders", "_links", "_reconciler", "_seen", "_settings", "_tasks")
 
     def __init__(
         self,
@@ -52,29 +60,40 @@ class Leadership:
         self._links = links
         self._tasks = tasks
         self._reconciler = Reconciler()
+        self._busy_since_ms = math.inf
         self._seen: tuple[object, int, frozenset[int]] | None = None  # topics, version of the leaders and live nodes at the last check of leaderships
 
-    def reconcile(self, now_ms: int, groups: Iterable[RaftGroup]) -> None:
-        """Plan and start the next steps for `__meta`, for those of `groups` that this node leads, and for all leaderships. Called on the
-        leader of `__meta`."""
-        image, alive = self._image(), alive_nodes(self._driver)
-        views = {group.group_id: view_of(group) for group in (self._driver.groups[META_GROUP], *groups) if group.serving}
-        for step in self._reconciler.plan(now_ms, image, views, self._leaders_to_check(image, alive), alive):
+    def reconcile(self, now_ms: int) -> Iterator[None]:
+        """Plan and start the next steps for `__meta` and for all leaderships. Part of a job of `Housekeeping` on the leader of `__meta`."""
+        image, alive, meta = self._image(), alive_nodes(self._driver), self._driver.groups[META_GROUP]
+        if meta.serving and (step := self._reconciler.plan_meta(now_ms, image, view_of(meta), alive)) is not None:
             self.carry_out(step)
-
-    def _leaders_to_check(self, image: MetadataImage, alive: frozenset[int]) -> Mapping[GroupId, tuple[int, tuple[int, ...]]]:
-        """Leader and ISR of all partitions. Nothing if leaderships stay where they are, or if all preferred leaders led and nothing has changed."""
-        if self._settings.get("auto.leader.rebalance.enable") is False:
-            return {}
-        seen, self._seen = self._seen, (image.topics, self._leaders.version, alive)
-        if not self._reconciler.waiting and seen is not None and seen[0] is image.topics and seen[1:] == self._seen[1:]:
-            return {}
-        leaders: dict[GroupId, tuple[int, tuple[int, ...]]] = {}
-        for topic in image.topics.values():
+        self._busy_since_ms = min(self._busy_since_ms, now_ms) if self._driver.elections.busy else math.inf
+        if 0 <= now_ms - self._busy_since_ms < ELECTIONS_FIRST_MS:
+            return
+        fit: list[Displaced] = []
+        partitions = 0
+        for topic in image.topics.values() if self._may_move_leaders(image, alive) else ():
             for partition in topic.partitions:
+                partitions += 1
+                if not partitions % PARTITIONS_PER_TURN:
+                    yield
                 leader, _ = self._leaders.leader_of(partition.group_id)
-                leaders[partition.group_id] = (leader, tuple(self._leaders.isr_of(partition.group_id)))
-        return leaders
+                if found := displaced(topic, partition, leader, self._leaders.isr_of(partition.group_id), alive):
+                    fit.append(found)
+        for count, step in enumerate(self._reconciler.plan_leaders(now_ms, fit, partitions), 1):
+            if not meta.serving:
+                return
+            self.carry_out(step)
+            if not count % TRANSFERS_PER_TURN:
+                yield
+
+    def _may_move_leaders(self, image: MetadataImage, alive: frozenset[int]) -> bool:
+        """False if leaderships stay where they are, or if all preferred leaders led and nothing has changed."""
+        if self._settings.get("auto.leader.rebalance.enable") is False:
+            return False
+        seen, self._seen = self._seen, (image.topics, self._leaders.version, alive)
+        return self._reconciler.waiting or seen is None or seen[0] is not image.topics or seen[1:] != self._seen[1:]
 
     def carry_out(self, step: Step) -> None:
         """Execute one step, or ask the leader of its group to."""
@@ -136,12 +155,33 @@ class Leadership:
         """Transfer all leaderships before this node stops, so that clients need not wait for an election timeout."""
         driver = self._driver
         alive = alive_nodes(driver) - {driver.identity.node}
-        led = [group for group in driver.groups.values() if group.serving]
-        for group in led:
+
+        def best_follower(group: RaftGroup) -> int | None:
             candidates = [replica for replica in group.core.membership.voters if node_of(replica) in alive]
-            if candidates:
-                group.transfer_leadership(node_of(max(candidates, key=lambda replica: group.core.progress[replica].match_index)))
+            return node_of(max(candidates, key=lambda replica: group.core.progress[replica].match_index)) if candidates else None
+
+        led = [group for group in driver.groups.values() if group.serving]
+        with suppress(TimeoutError):
+            await asyncio.wait_for(transfer_all(led, best_follower), HAND_OVER_ALL_MS / 1000)
         deadline = driver.clock.now_ms() + HAND_OVER_MS
         waiting = [group for group in led if group.group_id != META_GROUP and len(group.core.membership.voters) > 1]
         while driver.clock.now_ms() < deadline and any(group.serving for group in waiting):  # noqa: ASYNC110 - only while stopping
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(POLL_S)
+
+
+async def transfer_all(groups: Iterable[RaftGroup], target_of: Callable[[RaftGroup], int | None]) -> list[GroupId]:
+    """Start a transfer of each group that this node still leads to the node `target_of(group)`, unless that is None. Returns these groups.
+
+    At most TRANSFERS_AT_ONCE run at a time. The others serve meanwhile, and the peers are not flooded with elections.
+    """
+    started: list[GroupId] = []
+    running: list[RaftGroup] = []
+    for group in groups:
+        while len(running) >= TRANSFERS_AT_ONCE:
+            await asyncio.sleep(POLL_S)
+            running = [one for one in running if one.serving and one.core.transferee]
+        if group.serving and (target := target_of(group)) is not None:
+            group.transfer_leadership(target)
+            started.append(group.group_id)
+            running.append(group)
+    return started

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from broker.errors import KafkaError
@@ -31,6 +31,7 @@ log = logging.getLogger("chronik_cluster")
 
 METHOD_IS_MEMBER = "group.is_member"
 CALL_TIMEOUT_MS = 3_000
+REMOVALS_PER_TURN = 10
 _MEMBER, _GONE, _UNKNOWN = b"\x01", b"\x00", b""
 
 
@@ -46,7 +47,7 @@ class _Settled(NamedTuple):
 class Reassignments:
     """One per node. Invariant: at most one task per group is running."""
 
-    __slots__ = ("_busy", "_controller", "_driver", "_image", "_images", "_leadership", "_links", "_replicas", "_seen", "_settled", "_tasks")
+    __slots__ = ("_busy", "_controller", "_driver", "_image", "_leadership", "_links", "_replicas", "_seen", "_settled", "_tasks")
 
     def __init__(
         self,
@@ -65,35 +66,39 @@ class Reassignments:
         self._links = links
         self._tasks = tasks
         self._seen: object = None
-        self._images: dict[GroupId, tuple[TopicImage, PartitionImage]] = {}
         self._settled: dict[GroupId, _Settled] = {}
         self._busy: set[GroupId] = set()
 
     def is_settled(self, group: RaftGroup) -> bool:
-        """Whether the group had the assigned members when `run` saw it last."""
+        """Whether the group had the assigned members when `lead` saw it last."""
         return group.group_id in self._settled
 
-    def run(self, groups: Iterable[RaftGroup]) -> None:
-        """Do the next step of those groups that this node leads, and of all removals. Called about twice a second while the node serves."""
+    def lead(self, groups: Iterable[RaftGroup]) -> None:
+        """Do the next step of those groups that this node leads. Called about twice a second while the node serves."""
         image = self._image()
-        if self._seen is not image.topics:
-            self._seen = image.topics
-            self._images = {partition.group_id: (topic, partition) for topic in image.topics.values() for partition in topic.partitions}
-            self._settled = {group: settled for group, settled in self._settled.items() if group in self._images}
         for group in groups:
             if group.serving and group.group_id != META_GROUP and group.group_id not in self._busy:
                 self._lead(group, image)
-        for (group_id, broker), replica in image.removals.items():
-            if broker == self._replicas.node and group_id not in self._busy:
-                self._remove(group_id, replica)
+
+    def remove_moved(self) -> Iterator[None]:
+        """Do the next step of all removals from this node. Part of a job of `Housekeeping`."""
+        image = self._image()
+        if self._seen is not image.topics:
+            self._seen = image.topics
+            self._settled = {group: settled for group, settled in self._settled.items() if group[:16] in image.topics_by_id}
+        own = [key for key in image.removals if key[1] == self._replicas.node]
+        for count, key in enumerate(own, 1):
+            if key[0] not in self._busy and (replica := self._image().removals.get(key)) is not None:
+                self._remove(key[0], replica)
+            if not count % REMOVALS_PER_TURN:
+                yield
 
     # On the leader of a group
 
     def _lead(self, group: RaftGroup, image: MetadataImage) -> None:
-        found = self._images.get(group.group_id)
-        if found is None:
+        partition = image.partition_by_id(group.group_id)
+        if partition is None:
             return
-        topic, partition = found
         now = _Settled(partition, group.core.membership, image.brokers, image.replica_generations)
         before = self._settled.get(group.group_id)
         if before is not None and all(a is b for a, b in zip(now, before, strict=True)):
@@ -104,7 +109,7 @@ class Reassignments:
         if not view.changing and not view.learners and view.voters == assigned:
             if partition.original or partition.leaving:
                 self._busy.add(group.group_id)
-                self._tasks.spawn(self._settle(group.group_id, topic, partition), essential=True)
+                self._tasks.spawn(self._settle(group.group_id, image.topics_by_id[group.group_id[:16]], partition), essential=True)
             else:
                 self._settled[group.group_id] = now
             return

@@ -128,8 +128,9 @@ class Repair:
 
     def run(self, now_ms: int) -> None:
         """Start the repair of damaged replicas, with a pause of RETRY_MS between attempts. Called about twice a second."""
-        for group_id, group in self._replicas.groups.items():
-            if group.log.quarantined and group_id not in self._busy and now_ms >= self._next_ms.get(group_id, 0):
+        for group_id in self._replicas.store.quarantined:
+            group = self._replicas.groups.get(group_id)
+            if group is not None and group_id not in self._busy and now_ms >= self._next_ms.get(group_id, 0):
                 self._next_ms[group_id] = now_ms + RETRY_MS
                 self._busy.add(group_id)
                 self._tasks.spawn(self._refill(group), essential=True)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Set
+from itertools import islice
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -18,7 +19,6 @@ from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.membership import first_membership, own_replica
 from broker.partition.config import TopicConfig
-from broker.partition.expiry import fair_share
 from broker.partition.partition import Partition, PartitionContext
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.starts import LogStarts
@@ -33,9 +33,10 @@ from wal.entry import META_GROUP, GroupId
 
 log = logging.getLogger("chronik_cluster")
 
-PRODUCERS_PER_TURN = 20_000
 CREATED_PER_TURN = 20
 """New replicas in one turn of the event loop, which take some milliseconds."""
+REMOVED_PER_TURN = 50
+CONFIGS_KEPT = 32
 
 TopicConfigOf = Callable[[Mapping[str, str]], TopicConfig]
 
@@ -77,11 +78,13 @@ class Replicas:
         self.by_name: dict[tuple[str, int], Partition] = {}
         self.by_id: dict[GroupId, Partition] = {}
         self.groups: dict[GroupId, RaftGroup] = {}
-        self.hidden: dict[GroupId, Partition] = {}  # of deleted topics that can be restored; their groups stay open
+        self.hidden: dict[GroupId, Partition] = {}  # of deleted topics, until they are restored or removed; their groups stay open
         self._first_replica = replica_of(self.node, generation)
         self._current = False  # True once the metadata image includes everything committed before this start
         self._image = MetadataImage()
         self._incomplete: dict[bytes, tuple[int, str]] = {}  # topics with missing replicas -> next partition to look at, `lost`
+        self._deleted: dict[GroupId, None] = {}  # hidden replicas that are about to be removed
+        self._configs: dict[tuple[tuple[str, str], ...], TopicConfig] = {}  # by the settings of a topic
         self._isr: dict[GroupId, _PublishedIsr] = {}
         self._starts = starts
 
@@ -129,10 +132,11 @@ class Replicas:
         return group
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """Apply a new metadata image: create, configure and delete replicas. Many are created in several turns of the event loop."""
+        """Apply a new metadata image: create, configure and delete replicas. Many are created or deleted in several turns of the event loop."""
         self._image = new
         if old.trash is not new.trash:
             self._hide(new)
+        creating = bool(self._incomplete)
         for topic_id, topic in new.topics_by_id.items():
             before = old.topics_by_id.get(topic_id)
             if before is topic:
@@ -140,15 +144,30 @@ class Replicas:
             if before is None or before.configs != topic.configs:
                 self._configure(topic)
             if self._current:
-                self._create_missing(topic_id)
+                self._incomplete[topic_id] = (0, self._incomplete.get(topic_id, (0, ""))[1])
+        if self._incomplete and not creating:
+            self._create_some()
         if old.deleting is not new.deleting:
-            for group_id in [group_id for group_id in self.groups if group_id[:16] in new.deleting]:
+            self._hide(new)
+            running = bool(self._deleted)
+            self._deleted.update((group_id, None) for group_id in self.hidden if group_id[:16] in new.deleting)
+            if not running:
+                self._remove_some()
+
+    def _remove_some(self) -> None:
+        """Remove some of the replicas of deleted topics; the others follow in the next turns."""
+        for group_id in list(islice(self._deleted, REMOVED_PER_TURN)):
+            del self._deleted[group_id]
+            if group_id in self.groups:
                 self.remove(group_id, "its topic was deleted")
-                self.leaders.remove(group_id)
+            self.leaders.remove(group_id)
+        if self._deleted:
+            self._soon(self._remove_some)
 
     def _hide(self, image: MetadataImage) -> None:
         """Take the partitions of deleted topics from clients and from all periodic work, and give back those of restored ones."""
-        for group_id in [group_id for group_id in self.by_id if group_id[:16] in image.trash]:
+        deleted = {*image.trash, *image.deleting}
+        for group_id in [group_id for group_id in self.by_id if group_id[:16] in deleted]:
             partition = self.hidden[group_id] = self.by_id.pop(group_id)
             name = (partition.topic, partition.index)
             if self.by_name.get(name) is partition:
@@ -182,13 +201,6 @@ class Replicas:
             return False
         return self.node in partition.replicas or self.node in partition.leaving or (group_id, self.node) in image.removals
 
-    def _create_missing(self, topic_id: bytes) -> None:
-        running = bool(self._incomplete)
-        _, lost = self._incomplete.get(topic_id, (0, ""))
-        self._incomplete[topic_id] = (0, lost)
-        if not running:
-            self._create_some()
-
     def _create_some(self) -> None:
         """Create some of the missing replicas, by the newest image; the others follow in the next turns."""
         left = CREATED_PER_TURN
@@ -200,21 +212,27 @@ class Replicas:
             if topic is None and lost and topic_id in self._image.trash:
                 topic = self._image.trash[topic_id].topic
             if topic is not None:
-                config = self.topic_config(topic.configs)
+                config = self._config_of(topic)
                 for image in topic.partitions[position:]:
                     if not left:
                         self._incomplete[topic_id] = (image.partition, lost)
-                        self.context.clock.call_soon(self._create_more)
+                        self._soon(self._create_some)
                         return
                     left -= self._create(topic.name, config, image, lost)
             del self._incomplete[topic_id]
         self.store.replaced_lost()
 
-    def _create_more(self) -> None:
-        try:
-            self._create_some()
-        except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
-            self.driver.fatal(error)
+    def _soon(self, step: Callable[[], None]) -> None:
+        """Call `step` in the next turn of the event loop, unless the node has stopped."""
+
+        def run() -> None:
+            try:
+                if not self.driver.stopped:
+                    step()
+            except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
+                self.driver.fatal(error)
+
+        self.context.clock.call_soon(run)
 
     def _create(self, topic: str, config: TopicConfig, image: PartitionImage, lost: str) -> bool:
         """Create our replica of a partition, if it is missing. Returns whether it was."""
@@ -257,11 +275,21 @@ class Replicas:
 
     def configure_all(self, metadata: MetadataImage) -> None:
         """Apply changed broker settings, which are the defaults of topic settings."""
+        self._configs.clear()
         for topic in metadata.topics.values():
             self._configure(topic)
 
+    def _config_of(self, topic: TopicImage) -> TopicConfig:
+        """Thousands of topics have only a few different settings, and parsing them takes time."""
+        key = tuple(topic.configs.items())
+        if key not in self._configs:
+            if len(self._configs) >= CONFIGS_KEPT:
+                self._configs.clear()
+            self._configs[key] = self.topic_config(topic.configs)
+        return self._configs[key]
+
     def _configure(self, topic: TopicImage) -> None:
-        config = self.topic_config(topic.configs)
+        config = self._config_of(topic)
         for image in topic.partitions:
             partition = self.by_id.get(image.group_id)
             if partition is not None:
@@ -336,19 +364,3 @@ class Replicas:
         if published.voters is not voters or not group.is_replicated(gone):
             return False
         return set(published.isr) == {node_of(voter) for voter in voters} - gone if gone else len(published.isr) == len(voters)
-
-    def tick(self, now_ms: int) -> None:
-        """Remove expired producer ids from all partitions, in several turns of the event loop."""
-        partitions = list(self.by_id.values())
-        share = fair_share([len(partition.producers.applied) for partition in partitions])
-
-        def next_partitions() -> None:
-            looked_at = 0
-            while partitions and looked_at < PRODUCERS_PER_TURN:
-                partition = partitions.pop()
-                looked_at += 10 + len(partition.producers.applied)
-                partition.tick(now_ms, share)
-            if partitions:
-                self.context.clock.call_soon(next_partitions)
-
-        next_partitions()

@@ -12,7 +12,7 @@ In Kafka, the traffic of replicas that are in sync uses up the rate as well. Her
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
@@ -94,6 +94,12 @@ class Throttling:
             del self._limits[node]
         for node in self._limits.keys() - {own}:
             self._ask(node)
+
+    def update_listed(self, groups: Iterable[RaftGroup]) -> None:
+        """Update those of `groups` that have limits, because their members may have changed."""
+        for group in groups:
+            if group.group_id in self._listed:
+                self.update(group.group_id)
 
     def update(self, group_id: GroupId) -> None:
         """Update the throttled replicas of one partition: its leader, its in-sync replicas or its settings have changed."""

@@ -27,5 +27,8 @@ def test_idle_partitions_cause_no_messages_no_timers_and_no_periodic_work(nodes:
     nodes.create(300)
     nodes.run(SECONDS)
     assert wake_ups(nodes) < 1.05 * with_one
-    assert [len(process.member.attention.select()) for process in nodes.processes] == [0, 0, 0]
+    seen: list[object] = []
+    for process in nodes.processes:
+        list(process.member.attention.visit(seen.extend))
+    assert seen == []
     nodes.stop()

@@ -15,6 +15,7 @@ from broker.metadata.reconciler import (
     Reconciler,
     Step,
     TransferLeader,
+    displaced,
     meta_voters_wanted,
     plan_meta,
     plan_partition,
@@ -202,31 +203,39 @@ def leads(count: int, leader: int, isr: tuple[int, ...]) -> dict[GroupId, tuple[
     return {group_id(topic_id(1), number): (leader, isr) for number in range(count)}
 
 
+def transfers_of(
+    reconciler: Reconciler, now_ms: int, image: MetadataImage, leaders: dict[GroupId, tuple[int, tuple[int, ...]]], alive: frozenset[int]
+) -> list[Step]:
+    (only,) = image.topics.values()
+    found = [displaced(only, one, *leaders.get(one.group_id, (-1, ())), alive) for one in only.partitions]
+    return reconciler.plan_leaders(now_ms, [one for one in found if one is not None], len(found))
+
+
 def test_leadership_returns_to_the_preferred_leader_after_a_delay() -> None:
     reconciler, image = Reconciler(), spread(1)
     state = leads(1, 1, (1, 2, 3))
-    assert reconciler.plan_leaders(0, image, state, ALL) == []
-    assert reconciler.plan_leaders(REBALANCE_AFTER_MS - 1, image, state, ALL) == []
-    (step,) = reconciler.plan_leaders(REBALANCE_AFTER_MS, image, state, ALL)
+    assert transfers_of(reconciler, 0, image, state, ALL) == []
+    assert transfers_of(reconciler, REBALANCE_AFTER_MS - 1, image, state, ALL) == []
+    (step,) = transfers_of(reconciler, REBALANCE_AFTER_MS, image, state, ALL)
     assert step == TransferLeader(G, 1, 2, "preferred leader is back")
-    assert reconciler.plan_leaders(REBALANCE_AFTER_MS + 1, image, state, ALL) == []
-    assert reconciler.plan_leaders(REBALANCE_AFTER_MS + REBALANCE_PAUSE_MS, image, state, ALL) == [step]
+    assert transfers_of(reconciler, REBALANCE_AFTER_MS + 1, image, state, ALL) == []
+    assert transfers_of(reconciler, REBALANCE_AFTER_MS + REBALANCE_PAUSE_MS, image, state, ALL) == [step]
 
 
 def test_coordinator_partitions_move_after_a_longer_delay() -> None:
     created = TopicCreated("__consumer_offsets", topic_id(1), (PartitionSpec((2, 1, 3)),))
     reconciler, image, state = Reconciler(), image_of(*brokers(3), created), leads(1, 1, (1, 2, 3))
     for now_ms in range(0, 30_000, REBALANCE_AFTER_MS):  # groups need this time to join again
-        assert reconciler.plan_leaders(now_ms, image, state, ALL) == []
-    assert len(reconciler.plan_leaders(COORDINATOR_REBALANCE_AFTER_MS, image, state, ALL)) == 1
+        assert transfers_of(reconciler, now_ms, image, state, ALL) == []
+    assert len(transfers_of(reconciler, COORDINATOR_REBALANCE_AFTER_MS, image, state, ALL)) == 1
 
 
 def test_preferred_leader_must_stay_in_sync_during_the_delay() -> None:
     reconciler, image = Reconciler(), spread(1)
-    reconciler.plan_leaders(0, image, leads(1, 1, (1, 2)), ALL)
-    reconciler.plan_leaders(3_000, image, leads(1, 1, (1,)), ALL)  # fell out of the isr
-    assert reconciler.plan_leaders(6_000, image, leads(1, 1, (1, 2)), ALL) == []
-    assert len(reconciler.plan_leaders(6_000 + REBALANCE_AFTER_MS, image, leads(1, 1, (1, 2)), ALL)) == 1
+    transfers_of(reconciler, 0, image, leads(1, 1, (1, 2)), ALL)
+    transfers_of(reconciler, 3_000, image, leads(1, 1, (1,)), ALL)  # fell out of the isr
+    assert transfers_of(reconciler, 6_000, image, leads(1, 1, (1, 2)), ALL) == []
+    assert len(transfers_of(reconciler, 6_000 + REBALANCE_AFTER_MS, image, leads(1, 1, (1, 2)), ALL)) == 1
 
 
 def test_no_transfer_without_an_eligible_preferred_leader() -> None:
@@ -239,14 +248,14 @@ def test_no_transfer_without_an_eligible_preferred_leader() -> None:
     ):
         reconciler = Reconciler()
         for now_ms in (0, 100_000):
-            assert reconciler.plan_leaders(now_ms, spread(1), state, alive) == []
+            assert transfers_of(reconciler, now_ms, spread(1), state, alive) == []
 
 
 def test_transfers_are_limited_per_plan() -> None:
     reconciler, image, state = Reconciler(), spread(10), leads(10, 1, (1, 2, 3))
     asked: set[GroupId] = set()
     for now_ms in (0, REBALANCE_AFTER_MS, REBALANCE_AFTER_MS + 1, REBALANCE_AFTER_MS + 2):
-        steps = reconciler.plan_leaders(now_ms, image, state, ALL)
+        steps = transfers_of(reconciler, now_ms, image, state, ALL)
         assert len(steps) <= TRANSFERS_PER_PLAN_MIN
         assert not asked & {step.group for step in steps}
         asked |= {step.group for step in steps}
@@ -257,26 +266,24 @@ def test_a_large_cluster_gets_more_transfers_per_plan() -> None:
     """A node got its third of 10,000 leaderships back in 40 minutes."""
     for partitions, transfers in ((2_000, 50), (11_000, TRANSFERS_PER_PLAN_MAX)):
         reconciler, image, state = Reconciler(), spread(partitions), leads(partitions, 1, (1, 2, 3))
-        assert [len(reconciler.plan_leaders(now_ms, image, state, ALL)) for now_ms in (0, REBALANCE_AFTER_MS)] == [0, transfers]
+        assert [len(transfers_of(reconciler, now_ms, image, state, ALL)) for now_ms in (0, REBALANCE_AFTER_MS)] == [0, transfers]
 
 
 def test_partitions_in_reassignment_keep_their_leader() -> None:
-    image = topic((2, 1, 3), (2, 3, 4))
-    reconciler = Reconciler()
-    views = {META_GROUP: view({1}), G: view({1, 2, 3}, group=G)}
-    reconciler.plan(0, image, views, leads(1, 1, (1, 2, 3)), ALL)
-    steps = reconciler.plan(REBALANCE_AFTER_MS, image, views, leads(1, 1, (1, 2, 3)), ALL)
-    assert [type(step) for step in steps] == [ChangeMembers, ChangeMembers] and {step.group for step in steps} == {META_GROUP, G}
+    created = TopicCreated("t", topic_id(1), (PartitionSpec((2, 1, 3)),))
+    reconciler, image = Reconciler(), image_of(*brokers(4), created, ReplicasAssigned(topic_id(1), 0, (2, 3, 4), original=(2, 1, 3)))
+    for now_ms in (0, REBALANCE_AFTER_MS):
+        assert transfers_of(reconciler, now_ms, image, leads(1, 1, (1, 2, 3)), ALL) == []
 
 
 def test_meta_vote_moves_only_after_its_broker_was_dead_for_long() -> None:
     reconciler, image, alive = Reconciler(), cluster(4), frozenset({1, 2, 4})
-    views = {META_GROUP: view({1, 2, 3}, {4})}
-    assert reconciler.plan(0, image, views, {}, alive) == []
-    assert reconciler.plan(LOST_AFTER_MS - 1, image, views, {}, alive) == []
-    assert reconciler.plan(LOST_AFTER_MS, image, views, {}, ALL) == []  # it came back, so the delay starts again
-    assert reconciler.plan(LOST_AFTER_MS + 1, image, views, {}, alive) == []
-    (step,) = reconciler.plan(2 * LOST_AFTER_MS + 1, image, views, {}, alive)
+    meta = view({1, 2, 3}, {4})
+    assert reconciler.plan_meta(0, image, meta, alive) is None
+    assert reconciler.plan_meta(LOST_AFTER_MS - 1, image, meta, alive) is None
+    assert reconciler.plan_meta(LOST_AFTER_MS, image, meta, ALL) is None  # it came back, so the delay starts again
+    assert reconciler.plan_meta(LOST_AFTER_MS + 1, image, meta, alive) is None
+    step = reconciler.plan_meta(2 * LOST_AFTER_MS + 1, image, meta, alive)
     assert members(step) == ((1, 2, 3, 4), ())
-    (step,) = reconciler.plan(2 * LOST_AFTER_MS + 2, image, {META_GROUP: view({1, 2, 3, 4})}, {}, alive)
+    step = reconciler.plan_meta(2 * LOST_AFTER_MS + 2, image, view({1, 2, 3, 4}), alive)
     assert members(step) == ((1, 2, 4), (3,))

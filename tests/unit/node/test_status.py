@@ -60,6 +60,7 @@ def node(tmp_path):
     sampler = Sampler()
     sampler.histograms["Produce", "fsync"].observe(700)
     store = SimpleNamespace(
+        quarantined={},
         groups={},
         disk_full=False,
         space_needed_bytes=(96 << 20) + 1,
@@ -255,6 +256,7 @@ def test_a_data_directory_that_is_gone_is_reported(node, tmp_path):
 def test_damage_and_a_stalled_loop_are_reported(node):
     view = run(node)
     node.base.store.groups[META_GROUP].quarantined = "bad checksum"
+    node.base.store.quarantined = node.base.store.groups
     node.progress.member.scrubbing.waiting["path"] = SimpleNamespace(error="path: position 7: bad checksum")
     node.pause, node.flush = (2300, 40_000), (3400, 40_000)
     reasons = view.health()[1]["reasons"]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from broker.replicas.attention import Attention
+from broker.replicas.attention import GROUPS_PER_TURN, Attention
 
 
 class Partitions:
@@ -34,7 +34,9 @@ class Partitions:
         return group.group_id not in self.restless
 
     def select(self) -> list[bytes]:
-        return [bytes(group.group_id) for group in self.attention.select()]
+        seen: list[Any] = []
+        self.pauses = len(list(self.attention.visit(seen.extend)))
+        return [bytes(group.group_id) for group in seen]
 
 
 @pytest.fixture
@@ -51,6 +53,7 @@ def test_a_group_is_looked_at_after_activity_until_it_is_at_rest(partitions: Par
     assert partitions.select() == [b"b"]
     assert partitions.select() == [b"b"]
     partitions.restless = set()
+    assert partitions.select() == [b"b"]
     assert partitions.select() == []
 
 
@@ -63,3 +66,19 @@ def test_all_are_looked_at_when_the_metadata_has_changed_and_when_a_node_is_lost
         assert partitions.select() == [b"a", b"b", b"c"]
         assert partitions.select() == []
         assert partitions.gone == ({3} if silent else set())
+
+
+def test_thousands_of_groups_are_looked_at_in_several_turns(partitions: Partitions) -> None:
+    assert partitions.pauses == 0
+    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(2 * GROUPS_PER_TURN)})
+    partitions.image = object()
+    assert partitions.select() == list(partitions.groups) and partitions.pauses == 2
+
+
+def test_a_group_that_is_closed_between_two_turns_is_left_out(partitions: Partitions) -> None:
+    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(GROUPS_PER_TURN)})
+    partitions.image = object()
+    seen: list[Any] = []
+    for _ in partitions.attention.visit(seen.extend):
+        partitions.groups.clear()
+    assert len(seen) == GROUPS_PER_TURN

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -79,3 +80,23 @@ def test_a_follower_that_is_far_behind_is_named_once(caplog: pytest.LogCaptureFi
         progress.match_index = behind
         warnings.run([group])
     assert caplog.messages == ["Follower node 2 is 10000 entries behind leader (orders-0)"] * 2
+
+
+def test_the_event_loop_runs_between_the_steps_of_a_job() -> None:
+    clock = ManualClock()
+    order: list[str] = []
+
+    def long_job(_now_ms: int) -> Iterator[None]:
+        for step in ("first", "second"):
+            order.append(step)
+            clock.call_soon(lambda: order.append("heartbeat"))
+            yield
+
+    housekeeping = Housekeeping(clock, (long_job, lambda _: order.append("next job")), lambda error: None)
+    housekeeping.start()
+    clock.turn()
+    assert order == ["first", "heartbeat", "second", "heartbeat", "next job"]
+    housekeeping.start()
+    housekeeping.stop()
+    clock.advance(INTERVAL_MS)
+    assert order[5:] == ["first", "heartbeat"]

@@ -1,15 +1,18 @@
-"""Log lines of the steps that move replicas and leaders."""
+"""Steps that move replicas and leaders: their log lines, and how many run at a time."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from broker.metadata.reconciler import ChangeMembers, TransferLeader
-from broker.replicas.leadership import Leadership
+from broker.metadata.reconciler import REBALANCE_AFTER_MS, ChangeMembers, TransferLeader
+from broker.metadata.records import PartitionSpec, TopicCreated
+from broker.replicas.leadership import ELECTIONS_FIRST_MS, POLL_S, TRANSFERS_AT_ONCE, Leadership, transfer_all
+from tests.unit.metadata.support import brokers, image_of, topic_id
 from wal.entry import META_GROUP, group_id
 
 TOPIC_ID = bytes(range(16))
@@ -29,3 +32,39 @@ def test_log_lines_name_the_partition(caplog: pytest.LogCaptureFixture) -> None:
         "__meta-0: broker 3 is gone",
         f"{bytes(16).hex()}-0: its topic is unknown",
     ]
+
+
+class Led:
+    """A group whose transfer ends when the test says so."""
+
+    def __init__(self, number: int) -> None:
+        self.group_id, self.serving, self.core = number, True, SimpleNamespace(transferee=0)
+
+    def transfer_leadership(self, node: int) -> None:
+        self.core.transferee = node
+
+
+async def test_thousands_of_leaderships_are_handed_over_some_at_a_time() -> None:
+    groups: list[Any] = [Led(number) for number in range(TRANSFERS_AT_ONCE + 3)]
+    task = asyncio.ensure_future(transfer_all(groups, lambda group: None if group is groups[-1] else 2))
+    await asyncio.sleep(2 * POLL_S)
+    assert sum(bool(group.core.transferee) for group in groups) == TRANSFERS_AT_ONCE
+    groups[0].serving = groups[-2].serving = False
+    groups[1].core.transferee = 0  # aborted
+    assert await task == list(range(TRANSFERS_AT_ONCE + 1))
+
+
+def test_preferred_leaders_wait_while_many_groups_have_none_but_not_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    image, steps = image_of(*brokers(2), TopicCreated("t", topic_id(1), (PartitionSpec((2, 1)),))), []
+    driver: Any = SimpleNamespace(groups={META_GROUP: SimpleNamespace(serving=True)}, elections=SimpleNamespace(busy=True))
+    leaders: Any = SimpleNamespace(leader_of=lambda _: (1, 1), isr_of=lambda _: (1, 2), version=1)
+    monkeypatch.setattr("broker.replicas.leadership.alive_nodes", lambda _: frozenset((1, 2)))
+    monkeypatch.setattr("broker.replicas.leadership.view_of", lambda _: SimpleNamespace(changing=True))
+    monkeypatch.setattr(Leadership, "carry_out", lambda _, step: steps.append(step))
+    nothing: Any = None
+    leadership = Leadership(driver, leaders, lambda: image, {}, nothing, nothing)
+    for now_ms in range(0, ELECTIONS_FIRST_MS + 1, 1_000):
+        list(leadership.reconcile(now_ms))
+    assert steps == []
+    list(leadership.reconcile(ELECTIONS_FIRST_MS + REBALANCE_AFTER_MS))
+    assert [step.target for step in steps] == [2]

@@ -58,8 +58,8 @@ class FakeNode:
         self.confirmed += groups
 
     async def turn(self, reassignments: Reassignments) -> None:
-        reassignments.run(())
-        reassignments.run(())  # a second look meanwhile starts nothing
+        list(reassignments.remove_moved())
+        list(reassignments.remove_moved())  # a second look meanwhile starts nothing
         await asyncio.gather(*self.tasks)
         self.tasks.clear()
 

@@ -45,7 +45,7 @@ class FakeNode:
         self.replicas = SimpleNamespace(
             node=1,
             groups={GROUP: self.group},
-            store=SimpleNamespace(groups={}),
+            store=SimpleNamespace(groups={}, quarantined={GROUP: log}),
             rebuild=lambda group, replica, _: self.rebuilt.append((group, replica)),
             driver=SimpleNamespace(is_open=lambda _: True),
             leaders=SimpleNamespace(leader_of=lambda _: (leader, 1)),

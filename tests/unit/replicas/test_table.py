@@ -21,8 +21,7 @@ from broker.metadata.records import (
     TopicRestored,
     TopicTrashed,
 )
-from broker.partition.expiry import NODE_PRODUCERS_MAX
-from broker.replicas.table import CREATED_PER_TURN, Replicas
+from broker.replicas.table import CREATED_PER_TURN, REMOVED_PER_TURN, Replicas
 from raft.core.core import Role
 from raft.core.membership import Membership, decode, encode
 from raft.core.replica_id import replica_of
@@ -236,6 +235,19 @@ def test_thousands_of_replicas_are_created_in_several_turns_by_the_newest_metada
     assert [group[:16] for group in world.replicas.groups] == [topic_id(2)] * len(many) + [topic_id(3)]
 
 
+def test_many_small_topics_are_created_in_several_turns_and_share_their_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, parsed = World(monkeypatch, node=3), []
+    world.replicas.topic_config = parsed.append
+    world.see(image_of(*brokers(3)))
+    world.replicas.metadata_is_current(world.image)
+    world.change(*(TopicCreated(f"t{number}", topic_id(number), TOPIC.partitions) for number in range(1, 3 * CREATED_PER_TURN)))
+    assert len(world.replicas.groups) == CREATED_PER_TURN
+    world.clock.turn()
+    assert len(world.replicas.groups) == len(world.image.topics) and parsed == [{}]
+    world.replicas.configure_all(world.image)
+    assert parsed == [{}, {}], "the defaults have changed"
+
+
 def test_an_unexpected_error_stops_the_node_also_in_a_later_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the node would never create a replica again, and nobody would notice."""
     world = World(monkeypatch, node=3)
@@ -304,17 +316,18 @@ def test_the_isr_is_recomputed_only_when_it_may_have_changed(monkeypatch: pytest
     assert published[-1] == (2, 1, 4), "a reassignment has replaced replica 3, and all are in sync"
 
 
-def test_expired_producers_are_searched_in_several_turns_and_share_the_limit_of_the_node() -> None:
-    clock, ticks = ManualClock(), []
-
-    def partition(count: int) -> Any:
-        return SimpleNamespace(producers=SimpleNamespace(applied=range(count)), tick=lambda now_ms, most: ticks.append((now_ms, most)))
-
-    node: Any = SimpleNamespace(by_id={number: partition(50_000) for number in range(40)}, context=SimpleNamespace(clock=clock))
-    Replicas.tick(node, 7)
-    assert len(ticks) == 1
-    clock.turn()
-    assert ticks == [(7, NODE_PRODUCERS_MAX // 40)] * 40
+def test_thousands_of_deleted_replicas_are_hidden_at_once_and_removed_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(monkeypatch, node=3)
+    world.see(image_of(*brokers(3)))
+    world.replicas.metadata_is_current(world.image)
+    world.change(TopicCreated("t", topic_id(1), TOPIC.partitions * (2 * REMOVED_PER_TURN + 1)))
+    world.clock.turn()
+    world.change(TopicDeleted(topic_id(1), "t", 1, (1, 2, 3)))
+    assert world.replicas.by_id == world.replicas.by_name == {} and len(world.store.groups) == REMOVED_PER_TURN + 1
+    world.change(TopicCreated("t", topic_id(2), TOPIC.partitions))
+    world.clock.turn()
+    assert list(world.store.groups) == [group_id(topic_id(2), 0)] and world.replicas.hidden == {}
+    assert world.replicas.get("t", 0) is world.replicas.by_id[group_id(topic_id(2), 0)]
 
 
 def test_partitions_of_a_deleted_topic_are_hidden_until_it_is_restored(monkeypatch: pytest.MonkeyPatch) -> None:

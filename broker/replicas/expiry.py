@@ -1,0 +1,50 @@
+"""Makes the partitions of this node forget producers that are no longer used. Loop thread only.
+
+A sweep visits the partitions that know a producer or were active since the last sweep. Others cost nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from broker.partition.expiry import fair_share
+from broker.partition.partition import Partition
+from raft.group import RaftGroup
+from wal.entry import GroupId
+
+SWEEP_MS = 10_000
+PRODUCERS_PER_TURN = 20_000
+PARTITION_AS_PRODUCERS = 20
+"""A visit takes about as long as a look at this many producers."""
+
+
+class ProducerSweep:
+    """One per node."""
+
+    __slots__ = ("_due", "_next_ms", "_partitions")
+
+    def __init__(self, partitions: Mapping[GroupId, Partition]) -> None:
+        self._partitions = partitions
+        self._due: dict[GroupId, None] = {}
+        self._next_ms = 0
+
+    def note_active(self, groups: Iterable[RaftGroup]) -> None:
+        self._due.update((group.group_id, None) for group in groups)
+
+    def run(self, now_ms: int) -> Iterator[None]:
+        """A job of `Housekeeping`."""
+        if now_ms < self._next_ms:
+            return
+        self._next_ms = now_ms + SWEEP_MS
+        due, self._due = self._due, {}
+        partitions = [partition for group_id in due if (partition := self._partitions.get(group_id)) is not None]
+        share = fair_share([len(partition.producers.applied) for partition in partitions])
+        looked_at = 0
+        for partition in partitions:
+            if looked_at >= PRODUCERS_PER_TURN:
+                looked_at = 0
+                yield
+            producers = len(partition.producers.applied)
+            looked_at += PARTITION_AS_PRODUCERS + producers
+            if partition.tick(now_ms, share) or producers:
+                self._due[partition.group_id] = None
