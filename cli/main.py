@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from cli import collector
+from cli.output import discard_output
 
 START_FLAGS = {
     "--kafka-port": "kafka_port",
@@ -103,8 +104,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(error.code)
     except BrokenPipeError:
-        # The reader of the output has exited (`| head`). Keep the interpreter from printing an error when it flushes stdout at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()
         sys.exit(Exit.UNEXPECTED)
 
 

@@ -30,6 +30,7 @@ from cli.ctl import (
     user,
 )
 from cli.help import help_text
+from cli.output import discard_output
 
 NAMES = ("kraft-ctl", "chronikctl")
 
@@ -70,6 +71,9 @@ def main() -> None:
     name = name if name in NAMES else NAMES[0]
     text = help_text(app, sys.argv[1:], name)
     if text is not None:
-        print(text)
+        try:
+            print(text, flush=True)
+        except BrokenPipeError:
+            discard_output()
         return
     app(prog_name=name)

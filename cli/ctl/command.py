@@ -6,7 +6,6 @@ A command is a function of a `Session` and its own flags that returns an `Answer
 from __future__ import annotations
 
 import inspect
-import os
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -17,6 +16,7 @@ import typer
 from cli.ctl.contexts import with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
+from cli.output import discard_output
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
@@ -215,8 +215,7 @@ def execute(function: Callable[[], Answer | None], output_format: str) -> int:
         sys.stdout.flush()
         return answer.code
     except BrokenPipeError:
-        # The reader of the output has exited (`| head`). Keep the interpreter from printing an error when it flushes stdout at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()
         raise typer.Exit(Exit.FAILED) from None  # also ends --watch
     except Exception as error:
         known = explain(error)

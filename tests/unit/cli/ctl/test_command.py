@@ -57,6 +57,16 @@ def test_the_list_of_commands_fits_on_a_terminal() -> None:
     assert commands_listed and [line for line in commands_listed.splitlines() if line.endswith("...")] == []
 
 
+def test_help_for_a_reader_that_has_exited_ends_without_a_traceback() -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    done = subprocess.run(
+        [sys.executable, "-c", "from cli.ctl.app import main; main()", "--help"], stdout=writer, stderr=subprocess.PIPE, check=False
+    )
+    os.close(writer)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
 def test_help_imports_little() -> None:
     """Counts modules instead of time, which depends on the machine."""
     if "rich" in subprocess.run([sys.executable, "-c", "import sys, typer; print(*sys.modules)"], capture_output=True, text=True).stdout.split():
