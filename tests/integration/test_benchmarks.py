@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+import chronik
 from tests.processes import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -75,3 +77,12 @@ def test_ctrl_c_leaves_no_process_and_no_file_behind(tmp_path: Path) -> None:
     finally:
         harness.kill()
         harness.wait()
+
+
+def test_two_versions_are_compared(tmp_path: Path) -> None:
+    small = ["--only", "100 B", "--scale", "0.005", "--starts", "1", "--rounds", "1", "--dir", str(tmp_path)]
+    command = [sys.executable, "-m", "benchmarks.versions", "--other", shlex.join(chronik.program()), *small]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
+    assert done.returncode == 0, done.stderr
+    assert re.match(r"produce 100 B, mb_per_s: \d+\.\d{3}\n", done.stdout)
+    assert list(tmp_path.iterdir()) == []

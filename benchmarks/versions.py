@@ -1,0 +1,103 @@
+"""`python -m benchmarks.versions --other 'COMMAND'`: speed of this checkout as a multiple of that of another version of Chronik.
+
+For differences of a few percent, which `make bench` cannot show on a noisy machine. Both clusters run all the time and take turns in short rounds of
+its workloads. They are started again several times, because each start has a speed of its own. The standard error is that between the starts.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import shlex
+import shutil
+import statistics
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from benchmarks.context import Context
+from benchmarks.processes import Children, Interrupted
+from benchmarks.runner import warm_up
+from benchmarks.systems.chronik import Chronik
+from benchmarks.workloads import catalogue
+from benchmarks.workloads.base import Workload
+
+METRICS = ("mb_per_s", "cpu_s_per_gb", "p50_ms", "p99_ms")
+Ratios = dict[tuple[str, str], list[float]]
+"""By workload and metric."""
+
+
+class OtherVersion(Chronik):
+    name = "other"
+
+    def __init__(self, children: Children, program: Sequence[str]) -> None:
+        super().__init__(children)
+        self._program = program
+
+    def command(self, node: int) -> list[str]:
+        return [*self._program, "start"]
+
+
+def one_start(children: Children, workloads: Sequence[Workload], options: argparse.Namespace, reverse: bool) -> Ratios:
+    """Start both versions, and return the ratios of all rounds. `reverse`: the other version begins."""
+    ratios: Ratios = {}
+    with ExitStack() as stack:
+        contexts = []
+        for system in (Chronik(children), OtherVersion(children, shlex.split(options.other))):
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-versions-", dir=options.dir)))
+            stack.callback(system.stop)
+            system.start(directory)
+            contexts.append(Context(system, children, directory, options.scale))
+        for context in contexts[::-1] if reverse else contexts:
+            warm_up(context, 1.0)
+        for round_ in range(options.rounds):
+            order = contexts[::-1] if (round_ + reverse) % 2 else contexts
+            for workload in workloads:
+                values = {context.system.name: workload.run(context) for context in order}
+                for metric in (metric for metric in METRICS if values[Chronik.name].get(metric) and values[OtherVersion.name].get(metric)):
+                    ratios.setdefault((workload.name, metric), []).append(values[Chronik.name][metric] / values[OtherVersion.name][metric])
+    return ratios
+
+
+def summary(starts: Sequence[Ratios]) -> list[str]:
+    """One line for each workload and metric: the geometric mean of the starts, and its standard error."""
+    lines = []
+    for key in starts[0]:
+        means = [statistics.fmean(map(math.log, ratios[key])) for ratios in starts if key in ratios]
+        error = f" ± {statistics.stdev(means) / math.sqrt(len(means)):.1%}" if len(means) > 1 else ""
+        lines.append(f"{key[0]}, {key[1]}: {math.exp(statistics.fmean(means)):.3f}{error}")
+    return lines
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--other", required=True, help="command line of the other version's chronik-server")
+    parser.add_argument("--only", default="", help="only workloads whose name contains this text")
+    parser.add_argument("--starts", type=int, default=8)
+    parser.add_argument("--rounds", type=int, default=2, help="of each start")
+    parser.add_argument("--scale", type=float, default=0.25, help="factor for the size of the workloads")
+    parser.add_argument("--dir", type=Path, help="directory for the data; default: the system's temporary directory")
+    options = parser.parse_args(arguments)
+    children = Children()
+    workloads = [one for one in catalogue.quick()[0].workloads if options.only in one.name and ("kcat" not in one.needs or shutil.which("kcat"))]
+    if not workloads or min(options.starts, options.rounds) < 1:
+        parser.error("nothing to measure: check --only, --starts and --rounds")
+    children.guard()
+    starts: list[Ratios] = []
+    try:
+        for number in range(options.starts):
+            starts.append(one_start(children, workloads, options, reverse=bool(number % 2)))
+            print(f"start {number + 1} of {options.starts} is measured", file=sys.stderr, flush=True)
+    except Interrupted as signal:
+        print(f"stopped by {signal}", file=sys.stderr)
+    finally:
+        children.stop_all()
+    if starts:
+        print(*summary(starts), sep="\n")
+    return int(len(starts) < options.starts)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
