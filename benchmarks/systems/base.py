@@ -13,6 +13,8 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
+RECONNECTING = {"log_level": 0, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100}
+"""Settings of a client that waits for brokers to start."""
 START_TIMEOUT_SECONDS = 120.0
 
 
@@ -72,8 +74,8 @@ class System(ABC):
         """Shut a node down with SIGTERM."""
         raise StartError(f"the nodes of {self.name} cannot be stopped")
 
-    def restart(self, *nodes: int) -> None:
-        """Kill nodes, if they run, and start them again; returns when all brokers are registered."""
+    def restart(self, *nodes: int, wait: bool = True) -> None:
+        """Kill nodes, if they run, and start them again; with `wait`, returns when all brokers are registered."""
         raise StartError(f"{self.name} cannot restart a node")
 
     def compactions(self, topic: str) -> Sequence[float]:
@@ -86,7 +88,7 @@ class System(ABC):
 
     def wait_healthy(self, seconds: float = START_TIMEOUT_SECONDS, check: Callable[[], None] = lambda: None) -> None:
         """Wait until a client sees all brokers and a controller. `check` raises an error to stop waiting."""
-        admin = AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100})
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **RECONNECTING})
         start = time.perf_counter()
 
         def healthy() -> bool:

@@ -88,9 +88,10 @@ class ProcessSystem(System):
     def stop_node(self, node: int) -> None:
         self._children.stop(self._processes[node], START_TIMEOUT_SECONDS)
 
-    def restart(self, *nodes: int) -> None:
+    def restart(self, *nodes: int, wait: bool = True) -> None:
         for node in nodes:
             self.kill_node(node)
         for node in nodes:
             self._start_node(node)
-        self.wait_healthy(check=self._check_running)
+        if wait:
+            self.wait_healthy(check=self._check_running)

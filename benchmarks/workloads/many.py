@@ -10,12 +10,12 @@ from contextlib import suppress
 from functools import partial
 
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import BrokerMetadata, TopicMetadata  # type: ignore[attr-defined]
+from confluent_kafka.admin import AdminClient, BrokerMetadata, TopicMetadata  # type: ignore[attr-defined]
 
 from benchmarks.client.wire import end_offsets
 from benchmarks.context import Context
 from benchmarks.measure import usage
-from benchmarks.systems.base import StartError, wait_until
+from benchmarks.systems.base import RECONNECTING, StartError, wait_until
 from benchmarks.workloads.base import Values, Workload, needs
 
 PREFIX = "many-"
@@ -56,7 +56,7 @@ def many_partitions(context: Context, partitions: int) -> Values:
         system.restart(killed)
         time.sleep(SETTLE_SECONDS * scale)
         start = time.perf_counter()
-        system.restart(*system.pids())
+        system.restart(*system.pids(), wait=False)  # a wait of its own would add seconds: Metadata responses are slow now
         _wait_serving(context, topics * each)
     except (StartError, TimeoutError) as error:
         print(f"{system.name} did not come back: {error}", file=sys.stderr)
@@ -82,7 +82,7 @@ def _wait_led(context: Context, partitions: int, without: int) -> None:
 
 def _wait_serving(context: Context, partitions: int) -> None:
     """Wait until each partition has told its end offset once. They need not do so at the same moment: leaderships may be moving."""
-    admin = context.admin()
+    admin = AdminClient({"bootstrap.servers": context.system.bootstrap, **RECONNECTING})
     served: set[tuple[str, int]] = set()
 
     async def ask(broker: BrokerMetadata, topics: Iterable[TopicMetadata]) -> None:
