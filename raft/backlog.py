@@ -14,7 +14,7 @@ from wal.entry import META_GROUP, GroupId
 
 
 class Work:
-    """`left`: the next group is the last one. `known`: the same as a set."""
+    """One action and the groups that wait for it. `left`: the next group is the last one. `known`: the same as a set."""
 
     __slots__ = ("action", "known", "left")
 

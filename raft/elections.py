@@ -220,7 +220,7 @@ class Elections:
         self._timers.arm(group.group_id, TimerKind.ELECTION, now + backoff * self._random.randrange(low, high))
 
     def _shorten_timers(self, now: int) -> None:
-        """Most groups that waited for a leader have one. The timers of the others were made longer for a crowd that is gone: draw them again."""
+        """Shorten election timers that were extended while many more groups had no leader."""
         self._crowd_ms = self._timers.elections * MS_PER_ELECTION
         spread = max(1, self._timing.election_timeout_max - self._timing.election_timeout_min) + self._crowd_ms
 
@@ -302,6 +302,9 @@ class Elections:
     def _campaign(self, group: RaftGroup) -> None:
         core = group.core
         if group.followed is not None or core.role == Role.LEADER or not core.may_campaign() or group.log.quarantined:
+            return
+        if self.leader_alive(group):  # a short timer from the backlog may be late; the leader's lease counts on our vote
+            self.arm(group)
             return
         if not self._can_be_won(group):
             if group.campaigns:
@@ -421,7 +424,7 @@ class Elections:
 
     def watch_led_with(self, peer: Peer) -> None:
         """The peer may be lost: check the quorum of every group that we lead and that has a replica there."""
-        confirmed_ms = peer.acked_ms
+        confirmed_ms = peer.responded_ms  # `acked_ms` ends with the session
 
         def watch(group: RaftGroup) -> None:
             if group.core.role == Role.LEADER and any(node_of(replica) == peer.node for replica in group.core.progress):

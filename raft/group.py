@@ -109,7 +109,7 @@ class RaftGroup:
         self.closed = False
         self.dirty = False
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
-        self.campaign_from_ms = 0  # the earliest time that its election timer could have drawn
+        self.campaign_from_ms = 0  # lower bound of the current election timeout
         self.campaigns = 0  # elections started since a leader was known
         self.leaderless_terms = 0  # terms that have begun since a leader was known
         self.preferred = False  # new group, and this replica is its preferred leader: campaign without waiting

@@ -110,7 +110,7 @@ class Peer:
         self.beats: deque[tuple[int, int]] = deque(maxlen=BEATS_REMEMBERED)
         self.beat_to_answer = 0
         self.acked_ms = NEVER
-        self.responded_ms = NEVER  # the same over all sessions; only for reports, never for a lease
+        self.responded_ms = NEVER  # the same over all sessions; for reports and timers, never for a lease
         self.fastest_ms = NEVER  # shortest round trip of a heartbeat in this session
         self.congested = False  # see `check_congestion`
         self.agreed: dict[GroupId, int] = {}

@@ -57,6 +57,16 @@ class TestBacklog:
         stage.settle()
         assert self.armed(stage, followers) == [True, True, True, False, False, True]
 
+    def test_a_late_step_does_not_make_a_group_campaign_during_the_lease_of_its_leader(self, stage: Stage, followers: list[RaftGroup]) -> None:
+        late = followers[2:5]
+        stage.driver.elections.peer_fell_silent(stage.driver.peers[2], stage.clock.now)
+        self.follow(stage, 2, 1, late)
+        stage.driver.on_session_lost(2, Lane.CONTROL, False, False)
+        stage.answer_beats(980, 3)
+        assert not any(group.campaigns for group in late)
+        stage.answer_beats(1_600, 3)
+        assert all(group.campaigns for group in late)
+
     def test_leaders_check_their_quorum_and_announce_themselves_in_steps(self, stage: Stage) -> None:
         groups = [stage.open(number) for number in range(1, 6)]
         for group in groups:
@@ -83,6 +93,7 @@ class TestBacklog:
         stage.answer_beats(200, 2, 3)
         stage.answer_beats(3_000, 2)
         stage.driver.on_session_lost(2, Lane.CONTROL, True, False)
+        stage.driver.elections.check_peer(stage.driver.peers[2], stage.clock.now)  # a heartbeat round between two steps
         stage.advance(100)
         assert all(group.serving for group in groups)
         stage.advance(1_000)
