@@ -131,7 +131,7 @@ _DEFINITIONS = (
         "cluster.raft.heartbeat_interval_ms",
         Kind.INT,
         _RAFT.heartbeat_interval_ms,
-        "Time between heartbeats; less than a tenth of the election timeout. An idle node waits 1.5 times as long.",
+        "Time between heartbeats; less than a tenth of the election timeout. An idle node waits twice as long.",
         1,
         60_000,
     ),

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 from broker.handlers.turns import RankedLock
+from broker.io.interpreter import TUNING
 from broker.memory import MemoryAccount
 from broker.network.request import Request
 from broker.protocol.message import Message, Structure
@@ -16,8 +16,6 @@ from broker.protocol.message import Message, Structure
 INLINE_BYTES = 8 * 1024
 """Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""
 DECODED_FACTOR, DECODED_BYTES_MAX = 50, 100 * 1024 * 1024
-SWITCH_SECONDS = 0.00005
-"""Python's default is 5 ms. The event loop would wait for this long after each of its system calls."""
 DECODING_NS_PER_BYTE = 200
 THREAD_REST_FACTOR = 9
 """After each computation, no further large request begins for this multiple of its time. The thread and the event loop share one interpreter."""
@@ -56,14 +54,13 @@ class CodecThread:
         held = min(DECODED_FACTOR * size, DECODED_BYTES_MAX)
         async with self._computing:
             start_ns = request.route.now_ns()
-            collects, interval = gc.isenabled(), sys.getswitchinterval()
+            collects = gc.isenabled()
             self.memory.add(held)
             gc.disable()
-            sys.setswitchinterval(SWITCH_SECONDS)
             try:
-                return await asyncio.get_running_loop().run_in_executor(None, work, *arguments)
+                with TUNING.computing():
+                    return await asyncio.get_running_loop().run_in_executor(None, work, *arguments)
             finally:
-                sys.setswitchinterval(interval)
                 if collects:
                     gc.enable()
                 self.memory.add(-held)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Protocol
 
-from broker.io.interpreter import BulkTuning
+from broker.io.interpreter import TUNING
 from wal.api import Flush
 from wal.uring import KernelWriter
 
@@ -126,7 +126,6 @@ class NodeDisk:
         first = DiskThread(loop, "wal-read-1")
         self._records = DiskThread(loop, "records")
         self._reads = [first, *(DiskThread(loop, f"wal-read-{n}", first.queue) for n in range(2, READ_THREADS + 1))]
-        self._tuning = BulkTuning()
         self._kernel: KernelFlushes | None = None
         try:
             self._kernel = KernelFlushes(loop, self._refused)
@@ -134,7 +133,7 @@ class NodeDisk:
             log.info("io_uring is not available, using the flush thread: %s", error)
 
     def submit_flush(self, job: Flush, done: Done) -> None:
-        self._tuning.on_flush(job.size_bytes)
+        TUNING.on_flush(job.size_bytes)
         if self._kernel is None or job.size_bytes < KERNEL_WRITE_BYTES or not self._kernel.start(job, done):
             self._flush.queue.put((job, done))
 
