@@ -35,7 +35,7 @@ class Reclaim:
         self._holding = holding
         self._blockers: list[GroupLog] = []
         self._unseen: list[GroupLog] = []
-        self._to_copy: list[GroupLog] | None = None  # None: all logs were seen once
+        self._to_copy: list[GroupLog] | None = None  # None: there is no target, or all logs were seen once
         self._reserved_when_full = False
         self.target = 0
         self.reserve_bytes = 0
