@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from collections.abc import Callable
 from random import Random
 from typing import NamedTuple, Protocol
@@ -30,7 +31,8 @@ class LocalDisk(Disk, Protocol):
 
 class Environment(NamedTuple):
     """`open_disk` starts the disk threads, once the logs are recovered. `wal`: sizes in the log that no setting changes. `start_helper` starts a
-    process for compaction, which writes to the given directory; None where that is not possible."""
+    process for compaction, which writes to the given directory; None where that is not possible. `thread_time`: CPU seconds of the
+    calling thread."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -41,6 +43,7 @@ class Environment(NamedTuple):
     connect: Connect
     wal: WalSettings
     start_helper: Callable[[str], Channel] | None = None
+    thread_time: Callable[[], float] = lambda: 0.0
 
 
 def start_compaction(directory: str) -> HelperProcess:
@@ -51,4 +54,5 @@ def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:
     """The environment of a node that runs on `loop`."""
     random = Random(os.urandom(16))
     start_helper = start_compaction if sys.platform == "linux" else None  # elsewhere it might outlive the node
-    return Environment(loop, LoopClock(loop), wall_time_ms, random, file_system(), lambda: NodeDisk(loop), grpc_network, WalSettings(), start_helper)
+    clock, files = LoopClock(loop), file_system()
+    return Environment(loop, clock, wall_time_ms, random, files, lambda: NodeDisk(loop), grpc_network, WalSettings(), start_helper, time.thread_time)

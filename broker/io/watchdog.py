@@ -34,14 +34,17 @@ QUIET_MS = 10_000
 
 class LoopWatchdog:
     """One per node. `busiest()` returns the slowest request since the last call, "" if none was slow. `busiest_ms()`: how long
-    it has held the loop. That is a pause, also if it ends before the timer is due."""
+    it has held the loop. That is a pause, also if it ends before the timer is due. `thread_time()`: CPU seconds of the loop."""
 
-    def __init__(self, clock: Clock, busiest: Callable[[], str], busiest_ms: Callable[[], int] = int) -> None:
+    def __init__(
+        self, clock: Clock, busiest: Callable[[], str], busiest_ms: Callable[[], int] = int, thread_time: Callable[[], float] = float
+    ) -> None:
         self.pauses_ms = Histogram(PAUSE_BOUNDS_MS)
         self.callback_errors = 0
         self._clock = clock
         self._busiest = busiest
         self._busiest_ms = busiest_ms
+        self._thread_time = thread_time
         self._running = False
         self._interval_ms = TICK_MS
         self._due_ms = 0
@@ -57,7 +60,7 @@ class LoopWatchdog:
         loop.set_exception_handler(self._on_error)
         self._running = True
         gc.callbacks.append(self._on_collection)
-        self._loop_s, self._process_s = time.thread_time(), time.process_time()
+        self._loop_s, self._process_s = self._thread_time(), time.process_time()
         self._arrange()
 
     def stop(self) -> None:
@@ -73,7 +76,7 @@ class LoopWatchdog:
     def _tick(self) -> None:
         if not self._running:
             return
-        loop_s, process_s = time.thread_time(), time.process_time()
+        loop_s, process_s = self._thread_time(), time.process_time()
         loop_ms, process_ms = 1000 * (loop_s - self._loop_s), 1000 * (process_s - self._process_s)
         self._loop_s, self._process_s = loop_s, process_s
         late_ms = max(self._clock.now_ms() - self._due_ms, self._busiest_ms())

@@ -69,7 +69,7 @@ class NodeBase:
         self.slowest_flush = RecentMaximum(self.clock)
         self.pressure = Pressure()
         self.memory = MemoryBudget(memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes")))
-        self.watchdog = LoopWatchdog(self.clock, self.stats.take_busiest, lambda: self.stats.busiest_ns // 1_000_000)
+        self.watchdog = LoopWatchdog(self.clock, self.stats.take_busiest, lambda: self.stats.busiest_ns // 1_000_000, environment.thread_time)
         self.leaders = LeaderTable(config.node_id)
         self.failure = Failure(environment.loop)
         self.tasks = Tasks(self.failure.fail)

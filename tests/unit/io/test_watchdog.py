@@ -6,7 +6,6 @@ import asyncio
 import gc
 import time
 from collections.abc import Coroutine
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -113,12 +112,9 @@ async def test_an_error_in_a_callback_is_counted_and_logged(caplog: pytest.LogCa
     assert len([record for record in caplog.records if record.exc_info]) == 1
 
 
-async def test_an_idle_loop_is_woken_less_often_and_a_slow_request_is_still_logged(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_idle_loop_is_woken_less_often_and_a_slow_request_is_still_logged(caplog: pytest.LogCaptureFixture) -> None:
     clock, held_ms = ManualClock(), [0]
-    monkeypatch.setattr("broker.io.watchdog.time", SimpleNamespace(thread_time=lambda: sum(held_ms) / 1000, process_time=float, perf_counter=float))
-    watchdog = LoopWatchdog(clock, lambda: "X", lambda: held_ms[-1])
+    watchdog = LoopWatchdog(clock, lambda: "X", lambda: held_ms[-1], lambda: sum(held_ms) / 1000)
     watchdog.start(asyncio.get_running_loop())
     clock.advance(TICK_MS + 3 * IDLE_TICK_MS)
     assert watchdog.pauses_ms.count == 4

@@ -150,7 +150,7 @@ def test_heartbeats_are_not_throttled(lagging: Lagging) -> None:
     lagging.throttle(0)
     before = lagging.stage.driver.peers[3].beat
     lagging.copied_in(800)
-    assert lagging.stage.driver.peers[3].beat >= before + 6  # of an idle node
+    assert lagging.stage.driver.peers[3].beat >= before + 5  # of an idle node: every 160 ms
 
 
 def test_a_new_session_and_a_new_leadership_start_again(lagging: Lagging) -> None:
