@@ -92,7 +92,8 @@ class ClientSide:
         self.listener = KafkaListener(self.dispatcher.dispatch, base.clock, base.stats, base.pressure, limits, connections, base.memory)
         if config.kafka_tls is not None:
             self.listener.encrypt(config.kafka_tls)
-        self.listener.administrative_turns.give_way = member.driver.is_writing
+        driver = member.driver  # during many elections, clients need Metadata before they can write
+        self.listener.administrative_turns.give_way = lambda: driver.is_writing() and not driver.elections.busy
         self.dispatcher.warn = self.listener.warn
         self._authorizer.warn = self.listener.warn
         self._authorizer.update(base.image())
