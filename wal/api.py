@@ -13,6 +13,9 @@ from typing import NamedTuple, Protocol
 
 from wal.entry import Buffer, Entry, GroupId
 
+READ_ENTRIES_MAX = 5_000
+"""A read from memory or by offset returns at most this many entries. A limit in bytes alone would allow a million small ones."""
+
 
 class HardState(NamedTuple):
     """Raft's durable term and vote. `vote` is a replica id, 0 for none."""

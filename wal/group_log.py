@@ -11,7 +11,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Protocol
 
-from wal.api import AppliedState, HardState, Rewrite, SegmentSummary, StartState, Visit
+from wal.api import READ_ENTRIES_MAX, AppliedState, HardState, Rewrite, SegmentSummary, StartState, Visit
 from wal.durable import DurableLog, keep_last_base, run_term, trim_runs, truncate_runs
 from wal.entry import Entry, EntryKind, GroupId
 from wal.errors import check
@@ -385,7 +385,7 @@ class GroupLog:
             return None
         stop = start + 1
         size = entries[start].size
-        count = len(entries)
+        count = min(len(entries), start + READ_ENTRIES_MAX)
         while stop < count:
             size += entries[stop].size
             if size > max_bytes:

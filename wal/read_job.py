@@ -13,7 +13,7 @@ from operator import attrgetter
 from threading import Lock
 from typing import NamedTuple, Protocol
 
-from wal.api import StartState
+from wal.api import READ_ENTRIES_MAX, StartState
 from wal.durable import DurableLog
 from wal.entry import Entry
 from wal.errors import UNREADABLE, DamageError
@@ -240,7 +240,7 @@ class ReadJob:
             if header.base_offset > offset:
                 break
             if header.base_offset + header.record_count > offset:
-                entries, behind = read_entries(reader, position, end, header.index, stop, max_bytes, True)
+                entries, behind = read_entries(reader, position, end, header.index, stop, max_bytes, True, READ_ENTRIES_MAX)
                 if entries and behind < end:
                     access.remember(self._path, self._group, entries[-1].base_offset + entries[-1].record_count, behind)
                 return entries

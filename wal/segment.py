@@ -440,11 +440,12 @@ def rebuild_index(fs: FileSystem, path: str, group: GroupKey, end_position: int,
 
 
 def read_entries(
-    reader: SegmentReader, position: int, end: int, low: int, stop: int, max_bytes: int, for_client: bool = False
+    reader: SegmentReader, position: int, end: int, low: int, stop: int, max_bytes: int, for_client: bool = False, count_max: int = 1 << 62
 ) -> tuple[list[Entry], int]:
     """Consecutive entries with low ≤ index < stop from the piece at `position` on, and the position after the last of them.
 
-    At least one, then up to `max_bytes` of payload. `for_client`: the entry that crosses `max_bytes` too, and one entry for each gap.
+    At least one, then up to `max_bytes` of payload and about `count_max` entries. `for_client`: the entry that crosses `max_bytes` too, and one entry
+    for each gap.
     """
     entries: list[Entry] = []
     size = behind = 0
@@ -473,6 +474,6 @@ def read_entries(
         entries.append(entry_of(header, payload))
         size += header.payload_bytes
         behind = at + header.length
-        if for_client and size >= max_bytes:
+        if (for_client and size >= max_bytes) or len(entries) >= count_max:
             break
     return entries, behind

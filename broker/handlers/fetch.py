@@ -20,7 +20,7 @@ from broker.handlers.services import BYTES_FREE, Services
 from broker.network.phases import Sample
 from broker.network.request import Request, Route
 from broker.network.timer_wheel import Expiry
-from broker.partition.api import Partition, ReadResult
+from broker.partition.api import CHUNKS_MAX, Partition, ReadResult
 from broker.protocol.api_keys import APIS
 from broker.protocol.errors import ProtocolError
 from broker.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, decode_fetch_request, encode_fetch_response
@@ -105,6 +105,7 @@ class _PendingFetch:
     It is also its own timer: the timer wheel calls the object when `max_wait_ms` is over.
     Invariants:
     - `_budget`: bytes that the partitions which are not read yet may return in this pass.
+    - `_chunks`: buffers in the results of this pass. From CHUNKS_MAX on the response is full, however few bytes it has.
     - `_min_one`: the next partition with data may exceed the limits by one batch, so that a large batch does not block its consumer (KIP-74).
     - `_outstanding`: reads of the running pass without a result, plus one while the pass is being started.
     - It is registered as a waiter of its partitions only between passes.
@@ -114,6 +115,7 @@ class _PendingFetch:
 
     __slots__ = (
         "_budget",
+        "_chunks",
         "_context",
         "_expired",
         "_isolated",
@@ -153,7 +155,7 @@ class _PendingFetch:
         self._results: list[ReadResult | None] = []
         self._outstanding = 0
         self._starting = -1  # position of the partition whose read is being started
-        self._budget = 0
+        self._budget = self._chunks = 0
         self._min_one = True
         self._went_to_disk = False
         self._reserved = self._reading = 0
@@ -183,6 +185,7 @@ class _PendingFetch:
             memory = self._services.budget
             nothing = memory.short and memory.nearly_used_up
             self._budget = 0 if nothing else min(self.bytes_max, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
+            self._chunks = 0
             self._min_one = not nothing
             self._went_to_disk = False
         try:
@@ -259,6 +262,10 @@ class _PendingFetch:
         if result.size and place == self._starting:
             self._min_one = False
             self._budget -= result.size
+        if result.size:
+            self._chunks += len(result.chunks)
+            if self._chunks >= CHUNKS_MAX:
+                self._budget = 0
         if place != self._starting:  # it was read from disk
             self._reading -= 1
             if self._next >= 0:
@@ -283,7 +290,7 @@ class _PendingFetch:
             if result is not None:
                 size += result.size
                 failed |= result.error != 0
-        if size >= self.bytes_min or failed or self._expired or self._wait_ms <= 0 or not self._partitions:
+        if size >= self.bytes_min or self._chunks >= CHUNKS_MAX or failed or self._expired or self._wait_ms <= 0 or not self._partitions:
             self._respond()
             return
         if self._slot is None:

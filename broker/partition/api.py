@@ -12,6 +12,7 @@ from broker.errors import ErrorCode
 from broker.partition.producers import ProducerDescription
 from broker.partition.verification import Then
 from broker.records.control import Marker
+from wal.api import READ_ENTRIES_MAX
 from wal.entry import Buffer, GroupId
 
 
@@ -31,6 +32,10 @@ class AppendResult(NamedTuple):
     log_append_time_ms: int = -1
     message: str = ""
     problems: Sequence[RecordProblem] = ()
+
+
+CHUNKS_MAX = READ_ENTRIES_MAX
+"""A read, and a whole Fetch response, ends after about this many buffers. Each takes microseconds to send and 200 bytes, however small it is."""
 
 
 class ReadResult(NamedTuple):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from broker.errors import ErrorCode
-from broker.partition.api import ReadResult
+from broker.partition.api import CHUNKS_MAX, ReadResult
 from broker.partition.appending import Appender
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.producers import ProducerTable
@@ -197,7 +197,7 @@ def gather(entries: Sequence[Entry], offset: int, end_offset: int, max_bytes: in
     for entry in entries:
         if entry.kind != EntryKind.DATA or entry.base_offset + entry.record_count <= offset:
             continue
-        if entry.base_offset >= end_offset:
+        if entry.base_offset >= end_offset or len(chunks) >= CHUNKS_MAX:
             break
         start = _locate(entry, offset, cursors) if entry.base_offset < offset else 0
         left = max_bytes - size

@@ -8,7 +8,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.handlers import fetch
-from broker.partition.api import ReadResult
+from broker.partition.api import CHUNKS_MAX, ReadResult
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
 
@@ -322,3 +322,12 @@ def test_a_fetch_does_not_fill_the_queue_of_the_disk(world: World) -> None:
     response = decode_answer(client.answers()[0], sent, FetchResponse, 12)
     assert all(records for *_, records in flat(response)) and len(flat(response)) == 50
     assert world.services.reading.used_bytes == 0
+
+
+def test_tiny_batches_fill_a_response_by_their_number(world: World) -> None:
+    """A request of 7 KB named a partition 300 times. Sending its tiny batches held the event loop for 1.5 s, and took 120 MiB."""
+    stored = put(log(world), b"a")
+    log(world).batches *= CHUNKS_MAX // 2
+    log(world).high_watermark = len(log(world).batches)
+    response = world.client().call(request(*[("events", 0, 0)] * 20, min_bytes=1 << 24, max_wait_ms=60_000), FetchResponse, 8)
+    assert sum(len(records) for *_, records in flat(response)) == CHUNKS_MAX * len(stored[0])

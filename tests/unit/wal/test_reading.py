@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, add, open_store, settle, write
+from wal.api import READ_ENTRIES_MAX
 from wal.errors import DamageError
 from wal.group_log import GroupLog
 from wal.memory_filesystem import MemoryFile, MemoryFileSystem
@@ -198,3 +199,18 @@ def test_a_segment_that_is_cut_in_the_trash_while_it_is_read_is_not_damaged(monk
     job.run()
     assert not job.entries
     assert log.lost_segment() == path, "whether the log still needs it is decided on the loop thread"
+
+
+def test_a_read_of_tiny_entries_ends_after_a_number_of_them() -> None:
+    fs = MemoryFileSystem(Random(1))
+    store = open_store(fs, LARGE)
+    log = store.create_group(GROUP, "topic", b"voters")
+    write(store, log, READ_ENTRIES_MAX + 10, 8)
+    log = reopened(store, fs).groups[GROUP]
+    for offset, found in ((0, READ_ENTRIES_MAX), (2 * READ_ENTRIES_MAX, 10)):
+        job = log.read_job_at_offset(offset, 1 << 30)
+        job.run()
+        assert len(job.entries) == found
+    first = log.last_index + 1
+    add(log, READ_ENTRIES_MAX + 1, 8)
+    assert len(log.memory_slice(first, 1 << 30)) == READ_ENTRIES_MAX
