@@ -152,7 +152,7 @@ async def test_a_disconnect_ends_a_large_request(caplog: pytest.LogCaptureFixtur
     client = world.client()
     client.send(2, 6, ask(20 * ELEMENTS).encode(6))
     client.connection.connection_lost(None)
-    await until(lambda: not world.services.budget.used_bytes and not world.dispatcher._tasks)
+    await until(lambda: world.clock.turn() or not (world.services.budget.used_bytes or world.dispatcher._tasks))
     assert client.transport.written == b""
     assert "malformed" not in caplog.text
 
@@ -230,7 +230,7 @@ async def test_a_client_does_not_wait_for_all_large_requests_of_others() -> None
     assert not all(client.answers() for client in hostile)
     for client in hostile:
         client.connection.connection_lost(None)
-    await until(lambda: not world.dispatcher._tasks)
+    await until(lambda: world.clock.turn() or not world.dispatcher._tasks)  # a part may wait for its turn
     assert not world.services.budget.used_bytes
 
 
@@ -267,7 +267,7 @@ async def test_requests_of_closed_connections_are_released_while_they_wait() -> 
         assert tracemalloc.get_traced_memory()[0] < 10 * len(body)
     finally:
         tracemalloc.stop()
-    await until(lambda: not world.dispatcher._tasks)
+    await until(lambda: world.clock.turn() or not world.dispatcher._tasks)  # a part may wait for its turn
 
 
 async def test_a_request_that_its_handler_keeps_is_counted_after_a_disconnect() -> None:
