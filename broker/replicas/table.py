@@ -235,9 +235,12 @@ class Replicas:
         self.context.clock.call_soon(run)
 
     def _create(self, topic: str, config: TopicConfig, image: PartitionImage, lost: str) -> bool:
-        """Create our replica of a partition, if it is missing. Returns whether it was."""
+        """Create our replica of a partition, if it is missing. Returns whether it was.
+
+        Also while it is being moved away: a new group needs a majority of its first voters before it can change them.
+        """
         replica = self._image.replica_id(self.node, image.group_id)
-        if image.group_id in self.groups or self.node not in image.replicas or replica is None:
+        if image.group_id in self.groups or self.node not in image.replicas + image.leaving or replica is None:
             return False
         replica = max(replica, self._first_replica)
         payload = encode(first_membership(image.first_voters, replica))

@@ -185,6 +185,17 @@ def test_replayed_metadata_does_not_recreate_a_moved_replica(monkeypatch: pytest
     assert world.store.groups == {}
 
 
+@pytest.mark.parametrize("lost", ["", "journal_1: the file is cut short"])
+def test_a_replica_that_is_moved_away_before_it_exists_is_created(monkeypatch: pytest.MonkeyPatch, lost: str) -> None:
+    """Without two of its three first voters, a new partition never had a leader, and the reassignment never ended."""
+    world = World(monkeypatch, node=3)
+    world.store.lost = lost
+    world.see(image_of(*brokers(5), TOPIC, ReplicasAssigned(topic_id(1), 0, (2, 4, 5), (2, 1, 3), (1, 3))))
+    world.replicas.metadata_is_current(world.image)
+    assert world.members() == ({1, 2, 3}, frozenset())
+    assert bool(world.store.groups[GROUP].quarantined) == bool(lost)
+
+
 def test_a_replica_that_damage_may_have_deleted_is_not_recreated_as_a_voter(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(monkeypatch, node=3)
     world.store.lost = "journal_1: the file is cut short"
