@@ -46,9 +46,13 @@ class ManualClock:
     def turn(self) -> None:
         """Run all deferred calls, including those that they add."""
         while self._soon:
-            soon, self._soon = self._soon, []
-            for callback in soon:
-                callback()
+            self.one_turn()
+
+    def one_turn(self) -> None:
+        """Run the deferred calls, but not those that they add."""
+        soon, self._soon = self._soon, []
+        for callback in soon:
+            callback()
 
     def advance(self, milliseconds: int) -> None:
         """Let time pass: run all timers that are due, in order, each followed by a turn."""

@@ -35,11 +35,10 @@ SHORT_BYTES = 1024 * 1024
 """Size limit of a response while the memory budget is short."""
 PARTITIONS_PER_TURN = 200
 """Partitions read in one turn of the event loop, which takes about a millisecond."""
+READING_NS_MAX = 2_000_000
+"""The turn also ends after this time. A read among thousands of tiny batches takes a millisecond, even if it returns only one."""
 DISK_READS_MAX = 8
 """Disk reads of a request that run or wait at the same time. All clients share one queue, so nobody may fill it."""
-AT_ONCE_MAX = 20
-"""A waiting request for more partitions takes its turn like a new request when it reads again. Otherwise each new record would cost the node a read
-of every partition in every waiting request."""
 
 _NOT_HERE = ReadResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 _DENIED = ReadResult(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -108,7 +107,7 @@ class _PendingFetch:
     - `_chunks`: buffers in the results of this pass. From CHUNKS_MAX on the response is full, however few bytes it has.
     - `_min_one`: the next partition with data may exceed the limits by one batch, so that a large batch does not block its consumer (KIP-74).
     - `_outstanding`: reads of the running pass without a result, plus one while the pass is being started.
-    - It is registered as a waiter of its partitions only between passes.
+    - It is registered as a waiter of its partitions only between passes. `_interrupted`: records may have arrived during the last one.
     - `_reserved`: bytes of running disk reads that are counted in the memory budget.
     - `_reading`: number of running disk reads. `_next`: where the pass continues when one of them ends, -1 = it does not wait for that.
     """
@@ -118,6 +117,7 @@ class _PendingFetch:
         "_chunks",
         "_context",
         "_expired",
+        "_interrupted",
         "_isolated",
         "_min_one",
         "_next",
@@ -132,7 +132,6 @@ class _PendingFetch:
         "_starting",
         "_wait_ms",
         "_waiting",
-        "_went_to_disk",
         "_woken",
         "bytes_max",
         "bytes_min",
@@ -157,7 +156,7 @@ class _PendingFetch:
         self._starting = -1  # position of the partition whose read is being started
         self._budget = self._chunks = 0
         self._min_one = True
-        self._went_to_disk = False
+        self._interrupted = False
         self._reserved = self._reading = 0
         self._next = -1
         self._expired = False
@@ -187,7 +186,7 @@ class _PendingFetch:
             self._budget = 0 if nothing else min(self.bytes_max, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
             self._chunks = 0
             self._min_one = not nothing
-            self._went_to_disk = False
+            self._interrupted = False
         try:
             stop = self._start_reads(start, min(start + PARTITIONS_PER_TURN, len(partitions)))
         except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
@@ -196,6 +195,7 @@ class _PendingFetch:
             return
         self._starting = -1
         if stop < len(partitions):
+            self._interrupted = True
             if self._reading < DISK_READS_MAX:
                 self._request.later(partial(self._continue_pass, stop))
             else:
@@ -220,6 +220,8 @@ class _PendingFetch:
     def _start_reads(self, start: int, stop: int) -> int:
         """Returns the position of the first partition whose read was not started."""
         partitions, isolated = self._partitions, self._isolated
+        now_ns = self._request.route.now_ns
+        end_ns = now_ns() + READING_NS_MAX
         for place, (asked, partition) in enumerate(partitions[start:stop] if stop - start < len(partitions) else partitions, start):
             self._starting = place
             done = partial(self._take, place)
@@ -230,7 +232,7 @@ class _PendingFetch:
             partition.read(asked.fetch_offset, limit, asked.current_leader_epoch, isolated, self._min_one, done)
             if self._results[place] is None:
                 # It reads from disk. Reserve the expected size, so that other partitions do not use it.
-                self._went_to_disk, self._min_one = True, False
+                self._interrupted, self._min_one = True, False
                 expected = min(limit, max(partition.available_bytes(asked.fetch_offset), 0))
                 self._budget -= expected
                 self._reserved += expected
@@ -238,6 +240,8 @@ class _PendingFetch:
                 self._reading += 1
                 if self._reading >= DISK_READS_MAX:
                     return place + 1
+            if now_ns() > end_ns:
+                return place + 1
         return stop
 
     def _continue_pass(self, start: int) -> None:
@@ -290,13 +294,13 @@ class _PendingFetch:
             if result is not None:
                 size += result.size
                 failed |= result.error != 0
-        if size >= self.bytes_min or self._chunks >= CHUNKS_MAX or failed or self._expired or self._wait_ms <= 0 or not self._partitions:
+        full = 2 * self._chunks >= CHUNKS_MAX  # a read that was cut short may have fewer: not all entries have records
+        if size >= self.bytes_min or full or failed or self._expired or self._wait_ms <= 0 or not self._partitions:
             self._respond()
             return
         if self._slot is None:
             self._slot = self._services.wheel.add(self._wait_ms, self)
-        if self._went_to_disk and self._has_moved() and self._available() >= self.bytes_min:
-            # No waiter was registered during the disk read.
+        if self._interrupted and self._has_moved() and self._available() >= self.bytes_min:
             self._wake()
         else:
             self._wait()
@@ -342,10 +346,7 @@ class _PendingFetch:
         """A high watermark or a leader changed. Reads again after this turn of the loop, to include all its changes in one response."""
         if not self._woken:
             self._woken = True
-            if len(self._partitions) > AT_ONCE_MAX:
-                self._request.later(self._read_again)
-            else:
-                self._services.broker.clock.call_soon(self._read_again)
+            self._services.broker.clock.call_soon(partial(self._request.resume, self._read_again))
 
     def _read_again(self) -> None:
         self._woken = False
@@ -359,10 +360,11 @@ class _PendingFetch:
     def __call__(self) -> None:
         """Timeout: respond with the available records."""
         self._slot = None
-        if self._request.done:
-            return
         self._expired = True
-        if self._outstanding:
+        self._request.resume(self._end_waiting)
+
+    def _end_waiting(self) -> None:
+        if self._request.done or self._outstanding:
             return
         try:
             self._stop_waiting()

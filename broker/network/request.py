@@ -241,6 +241,14 @@ class Request:
         share = self.connection.administrative if self.route.administrative else self.connection.steady
         share.turns.wait(share, partial(self._part, work))
 
+    def resume(self, work: Callable[[], None]) -> None:
+        """Like `later`, but at once if this turn of the event loop has time left. For waiting requests: one event may wake thousands."""
+        share = self.connection.administrative if self.route.administrative else self.connection.steady
+        if share.turns.full:
+            self.later(work)
+        else:
+            self._part(work)
+
     def _part(self, work: Callable[[], None]) -> None:
         start_ns = self.route.now_ns()
         work()

@@ -39,6 +39,8 @@ from wal.entry import Buffer, EntryKind
 from wal.errors import check
 
 MAX_RECORDS_PER_ENTRY = 0x7FFFFFFF
+ENTRY_BATCHES_MAX = 2_000
+"""An entry is applied and searched in one turn of the event loop, batch by batch. 16 MiB could hold 240,000 of them."""
 GAP_GRACE_MS = 5_000
 """A client has several requests in flight when the first is refused. The others arrive within milliseconds, the retry a little later."""
 _SLICE_BYTES = 16 * 1024 * 1024
@@ -63,6 +65,7 @@ class _Pending(NamedTuple):
     records: Buffer
     base_offset: int
     record_count: int
+    batch_count: int
 
 
 class Appender:
@@ -206,7 +209,7 @@ class Appender:
             if batch.producer_id >= 0:
                 self._producers.prepared_appended(batch, offset)
             offset += batch.record_count
-        self._push(_Pending(records, base_offset, next_offset - base_offset))
+        self._push(_Pending(records, base_offset, next_offset - base_offset, len(found)))
         self._waiting_commit.add(WaitingAppend(next_offset, base_offset, -1, done))
 
     def check_transaction(self, producer_id: int, epoch: int) -> None:
@@ -242,7 +245,7 @@ class Appender:
         next_offset = stamp(records, list(prepared_batches(records)), base_offset, self._term)
         self._producers.marker_appended(marker, base_offset)
         self._expiry.mark_used((marker.producer_id,))
-        self._push(_Pending(records, base_offset, 1))
+        self._push(_Pending(records, base_offset, 1, 1))
         self._waiting_commit.add(WaitingAppend(next_offset, base_offset, -1, done))
 
     def _refusal(self, size: int, acks: int, full: Callable[[], bool] | None = None) -> AppendResult | None:
@@ -298,7 +301,7 @@ class Appender:
         if changes:
             self._producers.appended(changes)
             self._expiry.mark_used(changes)
-        self._push(_Pending(records, base_offset, count))
+        self._push(_Pending(records, base_offset, count, len(batches)))
         if acks == 0:
             return AppendResult(ErrorCode.NONE, base_offset, self._marks.log_start_offset, append_time_ms)
         queue = self._waiting_commit if acks == -1 else self._waiting_flush
@@ -344,9 +347,10 @@ class Appender:
             )
             check(False, text)
         chunks: list[Buffer] = []
-        size = count = crc = taken = 0
-        for records, _, record_count in self._pending:
-            if chunks and (size + len(records) > max_bytes or count + record_count > MAX_RECORDS_PER_ENTRY):
+        size = count = crc = taken = batches = 0
+        for records, _, record_count, batch_count in self._pending:
+            batches += batch_count
+            if chunks and (size + len(records) > max_bytes or count + record_count > MAX_RECORDS_PER_ENTRY or batches > ENTRY_BATCHES_MAX):
                 self.group.mark_dirty()
                 break
             taken += 1

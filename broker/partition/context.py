@@ -58,7 +58,7 @@ class PartitionContext(NamedTuple):
     run_on_thread: Callable[[Job, Callable[[BaseException | None], None]], None] = _run_now
     check_retention: Callable[[GroupId], None] = _ignore_group
     journal_full: Callable[[], bool] = _never
-    apply_bytes_max: int = 8 << 20
+    apply_bytes_max: int = 1 << 20  # may be 15,000 batches
     expansion: ExpansionLimit | None = None
     overfull: Callable[[], bool] = _never
 

@@ -11,9 +11,13 @@ from collections.abc import Callable
 
 from wal.entry import Entry, GroupId
 
+GROUP_ENTRIES_MAX = 32
+"""Each consumer of a partition needs one."""
+ENTRY_OVERHEAD_BYTES = 500
+
 
 class ReadCache:
-    """Evicts the least recently used entry. Invariant: size_bytes = total size of the cached entries ≤ max_bytes."""
+    """Evicts the least recently used entry. Invariant: size_bytes = memory of the cached entries ≤ max_bytes."""
 
     __slots__ = ("_by_group", "_changed", "_order", "max_bytes", "size_bytes")
 
@@ -34,26 +38,35 @@ class ReadCache:
         return None
 
     def put(self, group: GroupId, entry: Entry) -> None:
-        if entry.size > self.max_bytes or (group, entry.index) in self._order:
+        if _memory_bytes(entry) > self.max_bytes or (group, entry.index) in self._order:
             return
         self._order[group, entry.index] = entry
-        self._by_group.setdefault(group, {})[entry.index] = entry
+        entries = self._by_group.setdefault(group, {})
+        entries[entry.index] = entry
         before = self.size_bytes
-        self.size_bytes += entry.size
+        self.size_bytes += _memory_bytes(entry)
+        if len(entries) > GROUP_ENTRIES_MAX:
+            self._remove(group, next(iter(entries)))
         while self.size_bytes > self.max_bytes:
-            (oldest_group, index), oldest = self._order.popitem(last=False)
-            self.size_bytes -= oldest.size
-            entries = self._by_group[oldest_group]
-            del entries[index]
-            if not entries:
-                del self._by_group[oldest_group]
+            self._remove(*next(iter(self._order)))
         self._changed(self.size_bytes - before)
+
+    def _remove(self, group: GroupId, index: int) -> None:
+        self.size_bytes -= _memory_bytes(self._order.pop((group, index)))
+        entries = self._by_group[group]
+        del entries[index]
+        if not entries:
+            del self._by_group[group]
 
     def forget(self, group: GroupId) -> None:
         """Drop the entries of a log that was compacted."""
         before = self.size_bytes
-        for index, entry in self._by_group.pop(group, {}).items():
-            del self._order[group, index]
-            self.size_bytes -= entry.size
+        for index in list(self._by_group.get(group, ())):
+            self._remove(group, index)
         if self.size_bytes != before:
             self._changed(self.size_bytes - before)
+
+
+def _memory_bytes(entry: Entry) -> int:
+    """An entry from disk may be a view of all that was read with it."""
+    return ENTRY_OVERHEAD_BYTES + sum(memoryview(chunk.obj).nbytes if isinstance(chunk, memoryview) else len(chunk) for chunk in entry.chunks)

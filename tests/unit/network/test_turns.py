@@ -42,9 +42,7 @@ class Busy(Server):
             while self.clock._timers and self.clock._timers[0][0] <= self.clock.now:
                 self.clock.call_soon(heapq.heappop(self.clock._timers)[2])
             return
-        due, self.clock._soon = self.clock._soon, []
-        for callback in due:
-            callback()
+        self.clock.one_turn()
 
     def echo(self, request: Request) -> None:
         body = bytes(request.buffer[request.position :])

@@ -6,6 +6,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
+from broker.partition.appending import ENTRY_BATCHES_MAX
 from broker.partition.config import TopicConfig
 from broker.records.batch import HEADER
 from broker.records.reader import read_batch, read_batches
@@ -88,6 +89,12 @@ def test_requests_beyond_the_entry_size_go_into_the_next(leader: Replica) -> Non
     entries = leader.collect(max_bytes=2400)
     assert [len(e.chunks) for e in entries] == [2, 1]
     assert leader.partition.pending_bytes == leader.pending_reported == 0
+
+
+def test_an_entry_has_a_limited_number_of_batches(leader: Replica) -> None:
+    for _ in range(ENTRY_BATCHES_MAX // 50 + 1):
+        leader.append(batch() * 50)
+    assert [entry.record_count for entry in leader.collect()] == [ENTRY_BATCHES_MAX, 50]
 
 
 def test_request_above_the_proposal_limit_has_its_own_entry(leader: Replica) -> None:
