@@ -96,7 +96,7 @@ _MARKERS = ("markers", *_INDEXES)
 _TOPICS = ("topics",)
 _RESOURCES = ("resources",)
 SHAPES: dict[int, Sequence[tuple[int, Shape]]] = {
-    2: ((0, Shape(list_offsets.ListOffsetsRequest, list_offsets.ListOffsetsResponse, _PARTITIONS, _PARTITIONS)),),
+    2: ((0, Shape(list_offsets.ListOffsetsRequest, list_offsets.ListOffsetsResponse, _PARTITIONS, _PARTITIONS, 100)),),
     3: ((0, Shape(metadata.MetadataRequest, metadata.MetadataResponse, _TOPICS, _TOPICS)),),
     8: ((0, Shape(offset_commit.OffsetCommitRequest, offset_commit.OffsetCommitResponse, _PARTITIONS, _PARTITIONS)),),
     9: (

@@ -43,4 +43,5 @@ async def wait_for_news(broker: Broker, groups: Iterable[GroupId]) -> None:
     waiting = list(groups)
     while waiting and broker.clock.now_ms() < end_ms:
         await sleep(broker.clock, STEP_MS)
-        waiting = [group for group in waiting if not broker.leaders.had_leader(group)]
+        while waiting and broker.leaders.had_leader(waiting[-1]):
+            waiting.pop()

@@ -1,7 +1,7 @@
 """Responses that grow with what the cluster stores: all partitions, all groups, all producers of a partition.
 
-A generator builds such a response, and yields the number of elements before it adds them. A short response is sent at once. A long one is dropped,
-waits for other long ones, and is then built again in several turns of the event loop. So only one of them takes memory at a time.
+A generator builds such a response or its bytes, and yields the number of elements before it adds them. A short response is sent at once. A long one
+is dropped, waits for other long ones, and is then built again in several turns of the event loop. So only one of them takes memory at a time.
 """
 
 from __future__ import annotations
@@ -39,21 +39,23 @@ def in_steps(elements: Iterable[Built]) -> Steps[list[Built]]:
     return found
 
 
-def advance(steps: Steps[Message]) -> Message | None:
+def advance(steps: Steps[Built]) -> Built | None:
     """Do the work of one turn. Returns the response if it is complete."""
     count = 0
     try:
         while count <= ELEMENTS_PER_TURN:
             count += next(steps)
     except StopIteration as end:
-        response: Message = end.value
+        response: Built = end.value
         return response
     return None
 
 
-def respond_if_short(request: Request, steps: Steps[Message]) -> bool:
+def respond_if_short(request: Request, steps: Steps[Message | bytes]) -> bool:
     response = advance(steps)
-    if response is not None:
+    if isinstance(response, bytes):
+        request.reply(response)
+    elif response is not None:
         request.respond(response)
     return response is not None
 
@@ -72,7 +74,7 @@ class LongResponses:
         if not respond_if_short(request, build()):
             self._dispatcher.start(request, self.send_long(request, build))
 
-    async def send_long(self, request: Request, build: Build) -> None:
+    async def send_long(self, request: Request, build: Callable[[], Steps[Message | bytes]]) -> None:
         async with self.alone(request):
             request.reply(await self.encode(request, build()))
 
@@ -89,13 +91,15 @@ class LongResponses:
         finally:
             self._waiting -= 1
 
-    async def encode(self, request: Request, steps: Steps[Message]) -> bytes:
+    async def encode(self, request: Request, steps: Steps[Message | bytes]) -> bytes:
         """Build and encode a response, inside `alone`. Empty if the client has disconnected."""
         size = 0
         while not request.connection.closed:
             await turn_of(request)
             size += ELEMENTS_PER_TURN * ELEMENT_BYTES
             response = advance(steps)
+            if isinstance(response, bytes):
+                return response
             if response is not None:
                 return await self.thread.compute(request, size, encode_and_discard, response, request.api_version)
         return b""

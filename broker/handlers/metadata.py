@@ -9,26 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Collection, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
-from broker.handlers.long_responses import Steps, advance, respond_if_short
+from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
 from broker.handlers.permissions import allowed_operations, cluster_operations
 from broker.handlers.services import ZERO_ID, Services
 from broker.metadata.image import TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request, Route
-from broker.protocol._generated.metadata import (
-    MetadataRequest,
-    MetadataRequestTopic,
-    MetadataResponse,
-    MetadataResponseBroker,
-    MetadataResponsePartition,
-    MetadataResponseTopic,
-)
+from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker
 from broker.protocol.api_keys import APIS
+from broker.protocol.metadata import NO_OPERATIONS, TopicsWriter
 from broker.security.acls import Operation, Resource, Rights
 from wal.entry import META_TOPIC, GroupId
 
@@ -46,6 +40,14 @@ CacheKey = tuple[int, str, int, Rights | None, bytes]
 
 def route(services: Services) -> Route:
     return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, MetadataHandler(services).handle)
+
+
+class _Refused(NamedTuple):
+    """A requested topic that is not described."""
+
+    error: ErrorCode
+    name: str | None
+    topic_id: bytes
 
 
 class _Shared:
@@ -85,10 +87,9 @@ class MetadataHandler:
         if missing:
             return self._create_and_answer(request, body, missing, errors)
         silent = without_news(self._services.broker, self._chosen(request.api_version, body))
-        response = None if silent else advance(self._respond(request, body, rights, errors))
-        if response is None:
+        answer = None if silent else advance(self._respond(request, body, rights, errors))
+        if answer is None:
             return self._wait_and_answer(request, body, silent, key)
-        answer = response.encode(request.api_version)
         self._remember(request, key, answer)
         request.reply(answer)
         return None
@@ -97,7 +98,7 @@ class MetadataHandler:
         """Wait for the first leaders of `silent`, and for other long responses. Equal requests share a response that began after they arrived."""
         responses, rights = self._services.long_responses, key[3]
 
-        def steps() -> Steps[MetadataResponse]:
+        def steps() -> Steps[bytes]:
             return self._respond(request, body, rights, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
 
         await wait_for_news(self._services.broker, silent)
@@ -186,23 +187,24 @@ class MetadataHandler:
         if not respond_if_short(request, build()):
             await self._services.long_responses.send_long(request, build)
 
-    def _respond(self, request: Request, body: MetadataRequest, rights: Rights | None, errors: dict[str, ErrorCode]) -> Steps[MetadataResponse]:
+    def _respond(self, request: Request, body: MetadataRequest, rights: Rights | None, errors: dict[str, ErrorCode]) -> Steps[bytes]:
         services = self._services
         version = request.api_version
-        topics = []
+        topics = TopicsWriter(version)
+        found: Iterable[TopicImage | _Refused]
         if _asks_for_all(version, body):
-            for known in self._chosen(version, body):
-                yield 1
-                if _may_see(rights, known):
-                    topics.append((yield from self._describe(known)))
-        for asked in _distinct(body.topics or ()):
-            described = yield from self._asked(asked, version, errors, rights)
-            topics.append(described)
-        if body.include_topic_authorized_operations:
-            for topic in topics:
-                yield 1
-                if not topic.error_code:
-                    topic.topic_authorized_operations = allowed_operations(rights, Resource.TOPIC, topic.name or "")
+            found = self._chosen(version, body)
+        else:
+            found = (self._asked(asked, version, errors, rights) for asked in _distinct(body.topics or ()))
+        for topic in found:
+            yield 1
+            if isinstance(topic, _Refused):
+                topics.begin_topic(topic.error, topic.name, topic.topic_id, False, 0)
+                topics.end_topic()
+            elif _may_see(rights, topic):
+                yield from self._describe(topic, topics)
+                wanted = body.include_topic_authorized_operations
+                topics.end_topic(allowed_operations(rights, Resource.TOPIC, topic.name) if wanted else NO_OPERATIONS)
         image, brokers = services.broker.image, []
         for broker in image.brokers.values():
             host, port = services.address(broker, request)
@@ -212,53 +214,45 @@ class MetadataHandler:
             brokers=brokers,
             cluster_id=image.cluster_id or None,
             controller_id=controller_id if controller_id in image.brokers else -1,
-            topics=topics,
         )
         if body.include_cluster_authorized_operations:
             response.cluster_authorized_operations = cluster_operations(rights)
-        return response
+        return topics.response(response)
 
-    def _asked(self, asked: MetadataRequestTopic, version: int, errors: dict[str, ErrorCode], rights: Rights | None) -> Steps[MetadataResponseTopic]:
+    def _asked(self, asked: MetadataRequestTopic, version: int, errors: dict[str, ErrorCode], rights: Rights | None) -> TopicImage | _Refused:
         if asked.name is None:
             if version < 12:  # the request has ids since version 10, but a response without a name is possible only since version 12
-                return MetadataResponseTopic(error_code=ErrorCode.INVALID_REQUEST, name="", topic_id=asked.topic_id)
+                return _Refused(ErrorCode.INVALID_REQUEST, "", asked.topic_id)
             topic = self._services.topic(asked.topic_id)
             if topic is None:
-                return MetadataResponseTopic(error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=asked.topic_id)
-            if rights is not None and not _may_see(rights, topic):
-                code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
-                return MetadataResponseTopic(error_code=code, name=None, topic_id=asked.topic_id)
-            return (yield from self._describe(topic))
-        topic = self._services.topic(asked.name)
-        if topic is not None and asked.name not in errors:
-            return (yield from self._describe(topic))
-        code = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        if not is_topic_name(asked.name):
-            code = ErrorCode.INVALID_TOPIC_EXCEPTION
-        return MetadataResponseTopic(error_code=code, name=asked.name, topic_id=ZERO_ID)
+                return _Refused(ErrorCode.UNKNOWN_TOPIC_ID, None, asked.topic_id)
+        else:
+            topic = None if asked.name in errors else self._services.topic(asked.name)
+            if topic is None:
+                code = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                return _Refused(code if is_topic_name(asked.name) else ErrorCode.INVALID_TOPIC_EXCEPTION, asked.name, ZERO_ID)
+        if rights is None or _may_see(rights, topic):
+            return topic
+        code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
+        return _Refused(code, asked.name, asked.topic_id if asked.name is None else ZERO_ID)
 
-    def _describe(self, topic: TopicImage) -> Steps[MetadataResponseTopic]:
+    def _describe(self, topic: TopicImage, topics: TopicsWriter) -> Steps[None]:
+        """Begin the topic, and write its partitions."""
         broker = self._services.broker
-        registered = broker.image.brokers
-        partitions = []
-        for partition in topic.partitions:
-            yield 1
-            leader_id, leader_epoch = broker.leaders.leader_of(partition.group_id)
-            known = leader_id in registered
-            replicas = list(partition.shown_replicas)
-            isr: Sequence[int] = broker.leaders.isr_of(partition.group_id)
-            partitions.append(
-                MetadataResponsePartition(
-                    error_code=ErrorCode.NONE if known else ErrorCode.LEADER_NOT_AVAILABLE,
-                    partition_index=partition.partition,
-                    leader_id=leader_id if known else -1,
-                    leader_epoch=leader_epoch,
-                    replica_nodes=replicas,
-                    isr_nodes=list(isr) if isr else replicas,
-                    offline_replicas=[node_id for node_id in replicas if node_id not in registered],
-                )
-            )
-        return MetadataResponseTopic(name=topic.name, topic_id=topic.topic_id, is_internal=topic.internal, partitions=partitions)
+        registered, leaders = frozenset(broker.image.brokers), broker.leaders
+        topics.begin_topic(ErrorCode.NONE, topic.name, topic.topic_id, topic.internal, len(topic.partitions))
+        for start in range(0, len(topic.partitions), ELEMENTS_PER_STEP):
+            some = topic.partitions[start : start + ELEMENTS_PER_STEP]
+            yield len(some)
+            for partition in some:
+                leader, epoch = leaders.leader_of(partition.group_id)
+                replicas = partition.shown_replicas
+                offline = () if registered.issuperset(replicas) else tuple(node for node in replicas if node not in registered)
+                nodes = replicas, tuple(leaders.isr_of(partition.group_id)) or replicas, offline
+                if leader in registered:
+                    topics.partition(0, partition.partition, leader, epoch, nodes)
+                else:
+                    topics.partition(ErrorCode.LEADER_NOT_AVAILABLE, partition.partition, -1, epoch, nodes)
 
 
 def _may_see(rights: Rights | None, topic: TopicImage) -> bool:

@@ -117,7 +117,7 @@ async def test_other_requests_are_handled_while_a_large_one_is_in_progress() -> 
     world = World()
     world.broker.add_topic("t0", 10)
     large, small = world.client(), world.client()
-    count = 20 * ELEMENTS
+    count = 20 * SHAPES[2][0][1].elements
     sent = large.send(2, 6, ask(count, 3).encode(6))
     large.send(3, 9, MetadataRequest(topics=[MetadataRequestTopic(name="t0")]).encode(9))
     turns = 0

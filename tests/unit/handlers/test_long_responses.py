@@ -87,31 +87,30 @@ async def test_all_producers_of_a_partition(world: World, monkeypatch: pytest.Mo
     assert second.error_code == ErrorCode.REQUEST_TIMED_OUT
 
 
-async def test_metadata_of_many_partitions_is_shared_by_waiting_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, encoded = World(), []
-    world.broker.add_topic("wide", MANY)
-
-    def encode(message: Message, version: int) -> bytes:
-        encoded.append(version)
-        world.broker.add_topic(f"meanwhile-{len(encoded)}", 1)
-        return message.encode(version)
-
-    monkeypatch.setattr(long_responses, "encode_and_discard", encode)
-    responses = await asyncio.gather(*(answered_later(world.client(), ALL_TOPICS, metadata.MetadataResponse, 9) for _ in range(3)))
-    assert [len(response.topics[0].partitions) for response in responses] == [MANY] * 3
-    assert encoded == [9, 9]  # for the first client, and for those that arrived meanwhile
-
-
-async def test_metadata_that_changes_while_it_is_built_is_not_cached() -> None:
+def changing(monkeypatch: pytest.MonkeyPatch) -> World:
+    """A broker with many partitions. It gets another topic whenever those of a response are written."""
     world = World()
     world.broker.add_topic("wide", MANY)
-    client = world.client()
-    client.send(3, 9, ALL_TOPICS.encode(9))
-    while not world.services.long_responses.thread.memory.used_bytes:
-        assert client.answers() == []
-        await asyncio.sleep(0)
-    world.broker.add_topic("new", 1)
-    assert len((await world.client().acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == 2
+
+    def rest(**fields: Any) -> Message:
+        world.broker.add_topic(f"meanwhile-{len(world.broker.image.topics)}", 1)
+        return metadata.MetadataResponse(**fields)
+
+    monkeypatch.setattr("broker.handlers.metadata.MetadataResponse", rest)
+    return world
+
+
+async def test_metadata_of_many_partitions_is_shared_by_waiting_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = changing(monkeypatch)
+    responses = await asyncio.gather(*(answered_later(world.client(), ALL_TOPICS, metadata.MetadataResponse, 9) for _ in range(3)))
+    assert [len(response.topics[0].partitions) for response in responses] == [MANY] * 3
+    assert [len(response.topics) for response in responses] == [1, 2, 2]  # one for the first client, and one for those that arrived meanwhile
+
+
+async def test_metadata_that_changes_while_it_is_built_is_not_cached(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = changing(monkeypatch)
+    for count in (1, 2):
+        assert len((await world.client().acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == count
 
 
 async def test_a_right_that_ends_while_the_request_waits_is_not_used() -> None:
@@ -134,3 +133,14 @@ async def test_a_demoted_user_does_not_hide_topics_from_super_users() -> None:
     world.client("ann").send(3, 9, ALL_TOPICS.encode(9))
     world.enforce()
     assert len((await world.client("admin").acall(ALL_TOPICS, metadata.MetadataResponse, 9)).topics) == 1
+
+
+async def test_a_right_that_ends_while_another_topic_is_created_gives_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World()
+    world.broker.add_topic("old", 1)
+    world.enforce(**{"allow.everyone.if.no.acl.found": "true"})
+    create = world.broker.controller.create_topics
+    monkeypatch.setattr(world.broker.controller, "create_topics", lambda *arguments: world.enforce() or create(*arguments))
+    request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name=name) for name in ("old", "new")])
+    response = await world.client("ann").acall(request, metadata.MetadataResponse, 9)
+    assert [topic.error_code for topic in response.topics] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED] * 2
