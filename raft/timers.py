@@ -17,6 +17,8 @@ class TimerKind(IntEnum):
     TRANSFER = 2
 
 
+META_TIMERS = len(TimerKind)
+
 Heap = list[tuple[int, int, TimerKind, GroupId]]
 """(deadline in ms, sequence number, kind, group)"""
 
@@ -61,7 +63,7 @@ class Timers:
 
     def take_due(self, now_ms: int) -> list[tuple[GroupId, TimerKind]]:
         """Remove and return the timers that are due, except elections of partitions; at most TIMERS_PER_TICK timers of partitions."""
-        return self._take(self._meta, now_ms, len(TimerKind)) + self._take(self._others, now_ms, TIMERS_PER_TICK)
+        return self._take(self._meta, now_ms, META_TIMERS) + self._take(self._others, now_ms, TIMERS_PER_TICK)
 
     def elections_after(self, time_ms: int) -> list[GroupId]:
         """The partitions whose election timers are due after `time_ms`."""

@@ -26,7 +26,6 @@ from raft.transport.options import (
     OUTDATED_STATUS,
     NetworkConfig,
     make_channel,
-    same_bytes,
 )
 from raft.transport.registry import Registry
 from raft.transport.session import Session
@@ -110,7 +109,7 @@ class PeerLink:
         channel = make_channel(self._address, self._config)
         session: Session | None = None
         try:
-            exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)
+            exchange: Any = channel.stream_stream(EXCHANGE_METHOD)
             call = exchange(metadata=self._metadata())
             try:
                 async with asyncio.timeout(self._config.connect_timeout_ms / 1000):

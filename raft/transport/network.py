@@ -83,7 +83,7 @@ class GrpcNetwork:
         exchange = ExchangeService(self._registry, self._config).exchange
         raft_methods = {
             **self._unary.handlers(),
-            "Exchange": grpc.stream_stream_rpc_method_handler(exchange, request_deserializer=same_bytes, response_serializer=same_bytes),
+            "Exchange": grpc.stream_stream_rpc_method_handler(exchange),
             "InstallSnapshot": grpc.stream_unary_rpc_method_handler(
                 self._snapshots.install_snapshot, request_deserializer=same_bytes, response_serializer=same_bytes
             ),
