@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -30,6 +31,7 @@ REQUEST_BYTES_MAX = 1024 * 1024
 """The largest requests list thousands of partitions."""
 IDLE_SECONDS = 30.0
 STOP_SECONDS = 3.0
+POSTPONE_SECONDS, POSTPONE_STEP_SECONDS = 10.0, 0.05
 _TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than 1 MiB","hint":"divide the plan"}'
 TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n" + _TOO_LARGE
 
@@ -176,16 +178,32 @@ async def serve(
 
         return create_app(view, operations, tasks, diagnostics, config), LiveFeed(view, config)
 
-    return await serve_app(create, config.host, config.port, local=config.socket)
+    return await serve_app(create, config.host, config.port, local=config.socket, busy=view.is_electing)
+
+
+async def _postpone(listeners: list[socket.socket], busy: Callable[[], bool]) -> None:
+    """Wait while the process is busy and no client has connected, at most POSTPONE_SECONDS."""
+    connections = select.poll()
+    for listener in listeners:
+        connections.register(listener, select.POLLIN)
+    for _ in range(round(POSTPONE_SECONDS / POSTPONE_STEP_SECONDS)):
+        if not busy() or connections.poll(0):
+            return
+        await asyncio.sleep(POSTPONE_STEP_SECONDS)
 
 
 async def serve_app(
-    create: Callable[[], tuple[ASGIApp, LiveFeed | None]], host: str, port: int, flag: str = "--admin-port", local: Path | None = None
+    create: Callable[[], tuple[ASGIApp, LiveFeed | None]],
+    host: str,
+    port: int,
+    flag: str = "--admin-port",
+    local: Path | None = None,
+    busy: Callable[[], bool] = bool,
 ) -> Handle:
     """Start a server; returns when it accepts requests. Raises OSError, with a text for the user when the port is in use; `flag` sets the port.
 
     `create` makes the application, and what takes WebSocket connections, if anything does. It runs on a thread, because of its imports.
-    `local`: a Unix socket on which the server listens, too.
+    `local`: a Unix socket on which the server listens, too. `busy`: whether the imports, a second of CPU time, should wait for a client.
     """
     listeners = [_listen(host, port, flag)]
     try:
@@ -193,6 +211,7 @@ async def serve_app(
             from admin_api.local import listen
 
             listeners.append(listen(local))
+        await _postpone(listeners, busy)
         started, stopping = asyncio.Event(), asyncio.Event()
         server, live = await asyncio.to_thread(_build, create, started, stopping)
         task = asyncio.create_task(server.serve(sockets=listeners), name="admin")

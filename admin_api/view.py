@@ -128,6 +128,9 @@ class ClusterView(Protocol):
     def partitions(self) -> Iterable[Json]:
         """{"topic", "partition", "leader", "replicas", "isr"} of each partition, `__meta` first."""
 
+    def is_electing(self) -> bool:
+        """Whether many groups wait for an election."""
+
     def node_info(self) -> Json:
         """Id, version, uptime, paths, disk, roles, resource use of this node."""
 

@@ -36,6 +36,9 @@ log = logging.getLogger("chronik_raft")
 
 GROUPS_PER_TURN = 250
 """Groups per turn and per heartbeat round; the others follow in the next. Thousands of groups must not delay heartbeats."""
+FIRST_COMMITS_WHILE_BUSY = 25
+"""During many elections: groups per heartbeat round whose followers learn that the no-op of the new leader is committed. No client waits for this,
+and it takes a fifth of an election's messages."""
 
 
 class World(NamedTuple):
@@ -61,6 +64,8 @@ class DriverSettings(NamedTuple):
     max_uncommitted_entries: int = 100_000
     groups_per_step: int = 500
     """See `raft.backlog`."""
+    waited_ms: int = 0
+    """How long the node has run before its driver was created. This shortens the first election timeout of the groups that it has recovered."""
     gather_ms: int = 20
     """Records that arrive during a flush wait for its end and become one entry. After this time they are sent anyway: other disks may be faster."""
 
@@ -78,6 +83,7 @@ class Driver:
         self._last_tick_ms = 0
         self._timer = 0  # number of the timer that counts
         self._sleeping = False
+        self._waited_ms = min(settings.waited_ms, settings.timing.election_timeout_min * 3 // 4)  # the rest is for live leaders to connect
         context = self.context = Context(world.clock, world.disk, settings.timing, self._turn, events.on_fatal)
         self.peers = context.peers
         self.catching_up = CatchingUp(context, self.groups, settings.max_waiting_bytes, settings.max_catch_up_bytes)
@@ -97,6 +103,7 @@ class Driver:
 
     def start(self) -> None:
         """Start the timer. Groups may be opened before or after."""
+        self._waited_ms = 0
         self._last_tick_ms = self._next_beat_ms = self.clock.now_ms()
         self._set_timer(self._last_tick_ms)
 
@@ -127,7 +134,7 @@ class Driver:
         group = RaftGroup(self.context, group_log, core, machine, owner, applied, self.elections.quarantine)
         self.groups[group.group_id] = group
         group_log.capture_state = machine.capture
-        self.elections.arm(group)
+        self.elections.arm(group, self._waited_ms)
         group.touch()
         return group
 
@@ -149,8 +156,8 @@ class Driver:
         return not self.context.stopped and not group.closed
 
     def is_writing(self) -> bool:
-        """Whether entries were written in the last moments."""
-        return not self.flushing.at_rest
+        """Whether entries were written in the last moments. Not during many elections: most flushes are theirs, and no client waits for these."""
+        return not self.flushing.at_rest and not self.elections.busy
 
     def schedule_turn(self) -> None:
         self.context.schedule_turn()
@@ -184,7 +191,7 @@ class Driver:
                     group.advance()
             if self._sleeping and not self._is_idle():
                 self._set_timer(self.clock.now_ms())
-            self.flushing.start_background()
+            self.flushing.start_background(self.elections.busy)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
 
@@ -289,7 +296,7 @@ class Driver:
             self.flushing.maybe_seal(now)
             if context.touched or (context.dirty and self.flushing.out):
                 context.schedule_turn()
-            self.flushing.start_background()
+            self.flushing.start_background(self.elections.busy)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
             return
@@ -313,12 +320,19 @@ class Driver:
     def _on_beat(self, now: int) -> None:
         # `_process` reports leaders, and listeners may open or close groups, which changes these tables: iterate over copies.
         context, groups = self.context, self.groups
+        first_commits = FIRST_COMMITS_WHILE_BUSY if self.elections.busy else GROUPS_PER_TURN
         for group_id in list(islice(context.commit_to_send, GROUPS_PER_TURN)):
             group = groups.get(group_id)
             known = context.commit_to_send.pop(group_id, group_id) is None
-            if known and group is not None:
-                group.core.broadcast_commit()
-                self._process_now(group)
+            if not known or group is None:
+                continue
+            if group.core.commit_index <= group.core.term_start_index:
+                first_commits -= 1
+                if first_commits < 0:
+                    context.commit_to_send[group_id] = None
+                    continue
+            group.core.broadcast_commit()
+            self._process_now(group)
         for group in self.catching_up.retry():
             if not group.closed:
                 self._process_now(group)

@@ -40,6 +40,8 @@ OPEN_ELECTIONS_MAX = 100
 """Elections of partitions that run at the same time. The next one starts when one ends, so thousands of groups do not overload a slow node."""
 CONGESTED_ELECTIONS_MAX = 10
 """The same while a peer is congested."""
+STILL_BUSY_MS = 3_000
+"""When the timers of a node have fired, other nodes may still be electing, and all clients come back."""
 
 
 class Elections:
@@ -69,6 +71,7 @@ class Elections:
         self._timing = context.timing
         self._repeated = log_messages.Repeated()
         self._crowd_ms = 0  # the most that an armed timer may be longer because of other groups
+        self._busy_ms = NEVER  # when many groups last waited for an election, for STILL_BUSY_MS
         self._waiting: dict[GroupId, None] = {}  # groups whose campaign could not win, because no majority responds
 
     # Following
@@ -197,8 +200,8 @@ class Elections:
 
     # Election timer
 
-    def arm(self, group: RaftGroup) -> None:
-        """Restart the election timer with a random timeout (Raft 5.2), if the replica may campaign."""
+    def arm(self, group: RaftGroup, waited_ms: int = 0) -> None:
+        """Restart the election timer with a random timeout (Raft 5.2), if the replica may campaign. `waited_ms` of it are over already."""
         core = group.core
         if core.role == Role.LEADER or not core.may_campaign() or group.log.quarantined:
             self._timers.disarm(group.group_id, TimerKind.ELECTION)
@@ -215,7 +218,7 @@ class Elections:
                 low += min(crowd, high - low)  # after a restart, the leader of the last term campaigns first: it has voted for itself
             high += crowd
             self._crowd_ms = max(self._crowd_ms, crowd)
-        backoff, now = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX), self._context.clock.now_ms()
+        backoff, now = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX), self._context.clock.now_ms() - waited_ms
         group.campaign_from_ms = now + backoff * low
         self._timers.arm(group.group_id, TimerKind.ELECTION, now + backoff * self._random.randrange(low, high))
 
@@ -254,6 +257,10 @@ class Elections:
     def expire(self, now: int) -> None:
         """Fire the timers that are due. Elections of partitions start only up to OPEN_ELECTIONS_MAX."""
         self._repeated.close(now)
+        if self._crowded:
+            self._busy_ms = now
+        elif now - self._busy_ms >= STILL_BUSY_MS:
+            self._busy_ms = NEVER
         if self._crowd_ms > OPEN_ELECTIONS_MAX * MS_PER_ELECTION and self._crowd_ms > 2 * self._timers.elections * MS_PER_ELECTION:
             self._shorten_timers(now)
         for group_id, kind in self._timers.take_due(now):
@@ -276,6 +283,11 @@ class Elections:
 
     @property
     def busy(self) -> bool:
+        """Whether work that is not urgent should wait: many groups wait for an election, or did so a moment ago."""
+        return self._busy_ms != NEVER or self._crowded
+
+    @property
+    def _crowded(self) -> bool:
         """Whether more groups wait for an election than may run one at the same time."""
         return self._timers.elections > OPEN_ELECTIONS_MAX
 
@@ -307,7 +319,7 @@ class Elections:
             self.arm(group)
             return
         if not self._can_be_won(group):
-            if group.campaigns:
+            if group.campaigns or (self._crowded and not core.leader):  # a first campaign forgets the former leader
                 self._waiting[group.group_id] = None
                 return
         elif group.group_id != META_GROUP:
@@ -341,7 +353,12 @@ class Elections:
             self._backlog.add("retry", peer.node, list(waiting), self._retry)
 
     def _retry(self, group: RaftGroup) -> None:
-        if group.followed is None and group.core.role != Role.LEADER:
+        if group.followed is not None or group.core.role == Role.LEADER:
+            return
+        restarted = group.contact_ms == NEVER and group.orphaned_by is None
+        if restarted and self._crowded and group.core.vote != group.core.replica and group.group_id != META_GROUP:
+            self.arm(group)  # the leader of the last term campaigns first
+        else:
             delay_ms = self._random.randrange(self._timing.refused_timeout_max)
             self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + delay_ms)
 
@@ -355,6 +372,7 @@ class Elections:
         was_leader, previous_term = group.known_role == Role.LEADER, group.known_term
         term_changed = term != previous_term
         leader_changed = leader != group.known_leader or term_changed
+        outvoted = group.known_role == Role.CANDIDATE and role == Role.FOLLOWER and not leader and not term_changed
         group.known_role, group.known_term, group.known_leader = role, term, leader
         group.leaderless_terms = 0 if leader else group.leaderless_terms + term_changed
         if was_leader and (role != Role.LEADER or term_changed):
@@ -370,6 +388,15 @@ class Elections:
             group.owner.on_leader(group)
         if role != Role.LEADER:
             self._follow_or_wait(group)
+        if outvoted and group.leaderless_terms == 1:
+            self._retry_after_split(group)
+
+    def _retry_after_split(self, group: RaftGroup) -> None:
+        """A majority has refused its vote, so perhaps nobody has won: campaign again before a whole timeout. A winner has time to announce itself."""
+        if self._timers.is_armed(group.group_id, TimerKind.ELECTION):
+            timeout, now = self._timing.election_timeout_min, self._context.clock.now_ms()
+            group.campaign_from_ms = now + timeout // 5
+            self._timers.arm(group.group_id, TimerKind.ELECTION, group.campaign_from_ms + self._random.randrange(1 + timeout // 4))
 
     def quarantine(self, group: RaftGroup, error: BaseException) -> None:
         """Exclude a replica with damaged files from leading and voting until it is restored from its peers."""

@@ -176,11 +176,11 @@ class Flushing:
 
     # Background
 
-    def start_background(self) -> None:
-        """Start the next background job, unless one is running."""
+    def start_background(self, busy: bool) -> None:
+        """Start the next background job, unless one is running. `busy`: see `WalStore.next_background`."""
         if self._background is not None or (self._retry_at_ms and self._clock.now_ms() < self._retry_at_ms):
             return
-        job = self._store.next_background()
+        job = self._store.next_background(busy)
         if job is not None:
             self._background = job
             self._retry_at_ms = 0

@@ -329,7 +329,10 @@ class WalStore(Protocol):
         It contains all hard states saved so far. Entries, and frames staged after them, may wait for the next flush: `has_staged` then stays true.
         """
 
-    def next_background(self) -> Job | None:
-        """Next write-behind, checkpoint, new journal file or removal of files; None when there is nothing to do."""
+    def next_background(self, busy: bool = False) -> Job | None:
+        """Next write-behind, checkpoint, new journal file or removal of files; None when there is nothing to do.
+
+        `busy`: the node needs its CPU time. Old journal files are not emptied then, as long as the current one has much room.
+        """
 
     def close(self) -> None: ...

@@ -385,30 +385,30 @@ class WalStore:
 
     # Background
 
-    def next_background(self) -> Job | None:
+    def next_background(self, busy: bool = False) -> Job | None:
         if self._background is not None:
             if self._background.failure is None:
                 return None
             self._background_failed(self._background, self._background.failure)
-        job = self._plan_background()
+        job = self._plan_background(busy)
         self._background = job
         return job
 
-    def _plan_background(self) -> BackgroundJob | None:
+    def _plan_background(self, busy: bool) -> BackgroundJob | None:
         if self._checkpoints.draft is not None:
             return self._checkpoint_step()
         if (self._removals.pending or self._removals.surplus) and not (self.disk_full and self._trash.waiting):  # moving files may need space, too
             return self._plan_removal()
         if not self._trash.waiting:  # the usual case, checked several times for each produce request
-            return self._plan_work()
+            return self._plan_work(busy)
         self._trash_last = (self.disk_full or not self._trash_last) and (job := self._plan_trash()) is not None
         if self._trash_last:
             return job
-        return self._plan_work() or self._plan_trash()
+        return self._plan_work(busy) or self._plan_trash()
 
-    def _plan_work(self) -> BackgroundJob | None:
+    def _plan_work(self, busy: bool) -> BackgroundJob | None:
         urgent = self._reclaim.target or self._checkpoints.due or self.disk_full or not self._journal.free
-        if urgent and (job := self._plan_journal()) is not None:
+        if urgent and (job := self._plan_journal(busy)) is not None:
             return job
         if self.disk_full:
             return self._plan_write_behind(self._write_behind.releasing()) or self._plan_space()
@@ -418,7 +418,7 @@ class WalStore:
             return job
         return None
 
-    def _plan_journal(self) -> BackgroundJob | None:
+    def _plan_journal(self, busy: bool) -> BackgroundJob | None:
         """Create a journal file, empty old ones, or make a checkpoint."""
         journal = self._journal
         spare = 1 if self.disk_full else 0  # on a full disk, copies may need more room than the current file has
@@ -428,6 +428,8 @@ class WalStore:
             if not self._reclaim.target:
                 return self._plan_file()
         if self._reclaim.target:
+            if busy and not (self._starved or self.disk_full or self._checkpoints.due) and journal.position < self.settings.journal_file_bytes // 2:
+                return None
             job = self._empty_old_files()
             if job is None and self._starved and not journal.free and self._flush is None:
                 return self._plan_file()  # no room for the copies: add a file; it is removed when the others are empty

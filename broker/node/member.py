@@ -261,4 +261,4 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
     settings = DriverSettings(
         timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
     )
-    return Driver(own, base.store, world, settings, events)
+    return Driver(own, base.store, world, settings._replace(waited_ms=base.clock.now_ms() - base.started_ms), events)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import Any, Protocol
 
 from broker.config import AdminConfig, NodeConfig
 from broker.handlers.registry import register_all
@@ -92,8 +92,7 @@ class ClientSide:
         self.listener = KafkaListener(self.dispatcher.dispatch, base.clock, base.stats, base.pressure, limits, connections, base.memory)
         if config.kafka_tls is not None:
             self.listener.encrypt(config.kafka_tls)
-        driver = member.driver  # during many elections, clients need Metadata before they can write
-        self.listener.administrative_turns.give_way = lambda: driver.is_writing() and not driver.elections.busy
+        self.listener.administrative_turns.give_way = member.driver.is_writing
         self.dispatcher.warn = self.listener.warn
         self._authorizer.warn = self.listener.warn
         self._authorizer.update(base.image())
@@ -289,6 +288,22 @@ async def run_node(
     return result
 
 
+async def _until_ended(node: Node, admin: asyncio.Task[None] | None) -> None:
+    """Wait until the node fails or must restart. Raises if the admin interface, which may start much later than the node, cannot start."""
+    restart = asyncio.ensure_future(node.restart.wait())
+    ending: list[asyncio.Future[Any]] = [node.base.failure.error, restart]
+    try:
+        if admin is not None:
+            await asyncio.wait([*ending, admin], return_when=asyncio.FIRST_COMPLETED)
+            if admin.done():
+                admin.result()
+        await asyncio.wait(ending, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        restart.cancel()
+        if admin is not None:
+            admin.cancel()
+
+
 async def _run(node: Node, on_ready: Callable[[], None] | None, serve_admin: ServeAdmin | None) -> int:
     """Start the node, and wait for the request to restart it. Raises the cause of a failure."""
     failure = node.base.failure.error
@@ -309,11 +324,7 @@ async def _run(node: Node, on_ready: Callable[[], None] | None, serve_admin: Ser
         on_ready()
     if serve_admin is not None and admin is None:
         admin = asyncio.ensure_future(node.serve_admin(serve_admin))
-    if admin is not None:
-        await admin
-    restart = asyncio.ensure_future(node.restart.wait())
-    await asyncio.wait((failure, restart), return_when=asyncio.FIRST_COMPLETED)
-    restart.cancel()
+    await _until_ended(node, admin)
     if failure.done():
         raise failure.result()
     return RESTART

@@ -167,6 +167,10 @@ class NodeView:
 
     # -- node -----------------------------------------------------------------------------------------------------
 
+    def is_electing(self) -> bool:
+        member = self._progress.member
+        return member is not None and not member.driver.stopped and member.driver.elections.busy
+
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member
         usage = resource.getrusage(resource.RUSAGE_SELF)

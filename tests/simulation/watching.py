@@ -49,8 +49,8 @@ class WatchedStore:
             counts["seals"] += not job.groups
         return job
 
-    def next_background(self) -> Any:
-        job = self._store.next_background()
+    def next_background(self, busy: bool = False) -> Any:
+        job = self._store.next_background(busy)
         self._counts["checkpoints"] += type(job) is CheckpointJob
         if type(job) is WriteBehindJob:
             self._counts["segment_rolls"] += sum(task.header is not None for task in job.tasks)

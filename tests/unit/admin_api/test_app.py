@@ -20,12 +20,14 @@ from broker.config import AdminConfig
 from broker.metrics import Family, Sample, counter, gauge, histogram
 from broker.node.refused import Refused
 from tests.conditions import until
+from tests.processes import free_ports
 from wal.metrics import Histogram
 
 
 class FakeView:
     def __init__(self):
         self.healthy = True
+        self.electing = False
         self.latency = Histogram((1, 10))
 
     def health(self):
@@ -51,6 +53,9 @@ class FakeView:
     def partitions(self):
         for topic in ("__meta", "orders"):
             yield {"topic": topic, "partition": 0, "leader": 1, "replicas": [1, 2, 3], "isr": [1, 2, 3]}
+
+    def is_electing(self):
+        return self.electing
 
     def node_info(self):
         raise RuntimeError("secret detail")
@@ -224,6 +229,23 @@ async def test_the_server_runs_in_the_current_loop_and_stops(view):
         await handle.stop()
     with pytest.raises(ConnectionRefusedError):
         await asyncio.open_connection("127.0.0.1", handle.port)
+
+
+@pytest.mark.parametrize("client_connects", [True, False])
+async def test_during_many_elections_the_server_is_loaded_when_it_is_needed(view, monkeypatch, client_connects):
+    monkeypatch.setattr(server, "POSTPONE_SECONDS", 3600)
+    built, build = [], server._build
+    monkeypatch.setattr(server, "_build", lambda *arguments: built.append(1) or build(*arguments))
+    view.electing, (port,) = True, free_ports(1)
+    starting = asyncio.ensure_future(serve(view, FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", port)))
+    await asyncio.sleep(3 * server.POSTPONE_STEP_SECONDS)
+    assert not built
+    if client_connects:
+        async with httpx.AsyncClient(timeout=60) as client:
+            assert (await client.get(f"http://127.0.0.1:{port}/health")).status_code == 200
+    else:
+        view.electing = False
+    await (await asyncio.wait_for(starting, 60)).stop()
 
 
 async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch):

@@ -43,3 +43,11 @@ async def test_a_node_that_is_terminated_while_it_stops_for_a_restart_stays_down
         await asyncio.sleep(0)
     node.finish.set()
     assert await running == result and node.stopped, "the stop is always completed"
+
+
+async def test_a_restart_does_not_wait_for_the_admin_interface_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    node: Any = StoppingNode()
+    node.serve_admin = lambda _: asyncio.sleep(3600)
+    node.finish.set()
+    monkeypatch.setattr(node_module, "Node", lambda *_: node)
+    assert await asyncio.wait_for(node_module.run_node(None, None, node.serve_admin), 30) == node_module.RESTART  # type: ignore[arg-type]

@@ -8,8 +8,8 @@ from raft.api import Lane
 from raft.core.core import Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
-from raft.driver import DriverSettings
-from raft.elections import CONGESTED_ELECTIONS_MAX, OPEN_ELECTIONS_MAX
+from raft.driver import FIRST_COMMITS_WHILE_BUSY, DriverSettings
+from raft.elections import CONGESTED_ELECTIONS_MAX, OPEN_ELECTIONS_MAX, STILL_BUSY_MS
 from raft.group import RaftGroup
 from raft.timers import TimerKind
 from raft.wire import Batch, NodeIdentity, encode_batch
@@ -178,3 +178,102 @@ def test_a_flush_gives_a_turn_only_to_the_groups_that_are_in_it(leader: Stage) -
     leader.driver.context.take_active()
     leader.flush()
     assert list(leader.driver.context.take_active()) == [leader.group.group_id]
+
+
+def test_the_flushes_of_many_elections_do_not_count_as_writing() -> None:
+    stage = Stage()
+    stage.lead()
+    assert stage.driver.is_writing()
+    for number in range(1, 2 * OPEN_ELECTIONS_MAX):
+        stage.open(number)
+    stage.settle()
+    assert not stage.driver.is_writing()
+
+
+@pytest.mark.parametrize(("waiting", "told"), [(0, 2 * FIRST_COMMITS_WHILE_BUSY), (2 * OPEN_ELECTIONS_MAX, FIRST_COMMITS_WHILE_BUSY)])
+def test_followers_get_fewer_commit_indexes_while_many_groups_wait_for_elections(waiting: int, told: int) -> None:
+    stage = Stage()
+    for number in range(1, 1 + 2 * FIRST_COMMITS_WHILE_BUSY):
+        stage.lead(stage.open(number))
+    for number in range(waiting):
+        stage.open(1000 + number)
+    stage.clock_until(lambda: 2 in stage.network.sent, 1000)
+    assert sum(message.commit > 0 for batch in stage.batches(2) for _, message in batch.messages) == told
+
+
+def test_a_split_vote_is_repeated_soon_but_only_once() -> None:
+    """After a restart with 10,000 partitions, all three replicas of a few groups campaigned together. These were the last by a second."""
+    stage = Stage()
+    stage.answer_beats(100, 2, 3)
+    stage.core.campaign()
+    for term, repeated in ((1, True), (2, False)):
+        stage.respond(2, Message(MessageType.PRE_VOTE_RESPONSE, 2, 1, term))
+        stage.settle()
+        for peer in (2, 3):
+            stage.respond(peer, Message(MessageType.VOTE_RESPONSE, peer, 1, term, reject=True))
+        stage.settle()
+        stage.answer_beats(180, 2, 3)
+        assert stage.core.role == Role.FOLLOWER
+        stage.answer_beats(300, 2, 3)
+        assert (stage.core.role == Role.PRE_CANDIDATE) == repeated
+
+
+def test_a_node_stays_busy_for_a_moment_after_many_elections() -> None:
+    stage = Stage()
+    crowd = [stage.open(number) for number in range(1, 2 * OPEN_ELECTIONS_MAX)]
+    stage.advance(100)
+    for group in crowd:
+        stage.driver.close_group(group.group_id)
+    stage.advance(STILL_BUSY_MS - 200)
+    assert stage.driver.elections.busy
+    stage.advance(400)
+    assert not stage.driver.elections.busy
+
+
+@pytest.mark.parametrize(("waited_ms", "first_ms"), [(0, 1_000), (400, 600), (60_000, 250)])
+def test_the_time_of_recovery_counts_for_the_first_election_timeout(waited_ms: int, first_ms: int) -> None:
+    stage = Stage(DriverSettings(waited_ms=waited_ms))
+    assert stage.group.campaign_from_ms == stage.clock.now + first_ms
+    assert stage.open(1).campaign_from_ms == stage.clock.now + 1_000, "only for the groups that were recovered"
+
+
+def test_former_leaders_campaign_first_when_the_other_nodes_start_later() -> None:
+    stage = Stage()
+    crowd = [stage.open(number) for number in range(1, 4 * OPEN_ELECTIONS_MAX)]
+    led = crowd[-20:]
+    for group in led:
+        group.core.save_hard_state(1, group.core.replica)
+    stage.advance(10_000)
+    before = {group: group.campaigns for group in crowd}
+    assert sum(before.values()) <= 2 * OPEN_ELECTIONS_MAX, "hopeless campaigns are not sent"
+    stage.answer_beats(900, 2, 3)
+    again = [group for group in crowd if group.campaigns > before[group]]
+    assert set(led) <= set(again) and len(again) <= len(led) + OPEN_ELECTIONS_MAX + 1
+
+
+def test_commit_indexes_of_records_do_not_wait_for_elections() -> None:
+    """Followers keep entries in memory until they know that they are committed, and a node can be busy for long."""
+    stage = Stage()
+    for number in range(1, 1 + 2 * FIRST_COMMITS_WHILE_BUSY):
+        stage.lead(stage.open(number))
+    stage.lead()
+    stage.propose(b"x")
+    stage.settle()
+    stage.acknowledge(2)
+    for number in range(2 * OPEN_ELECTIONS_MAX):
+        stage.open(1000 + number)
+    stage.network.sent.clear()
+    stage.clock_until(lambda: 2 in stage.network.sent, 1000)
+    assert any(message.commit == stage.log.last_index == 2 for batch in stage.batches(2) for _, message in batch.messages)
+
+
+def test_many_groups_forget_a_lost_leader_and_campaign_as_soon_as_they_can_win() -> None:
+    stage = Stage()
+    crowd = [stage.open(number) for number in range(1, 4 * OPEN_ELECTIONS_MAX)]
+    heartbeats = [(group.group_id, Message(MessageType.HEARTBEAT, 2, 1, 1)) for group in crowd]
+    stage.driver.on_request(2, Lane.CONTROL, memoryview(b"".join(encode_batch(NodeIdentity(CLUSTER, 2, 1), Batch(heartbeats, 1, [])))))
+    stage.settle()
+    stage.advance(20_000)
+    assert {group.leader for group in crowd} == {-1}
+    stage.answer_beats(200, 3)
+    assert max(group.campaign_from_ms for group in crowd if group.campaigns == 1) < stage.clock.now

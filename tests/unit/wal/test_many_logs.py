@@ -182,3 +182,18 @@ def test_the_store_lists_its_quarantined_logs() -> None:
     logs.store.delete_group(logs.all[1].group_id)
     settle(logs.store)
     assert list(logs.store.quarantined) == list(logs.crash().quarantined) == [logs.all[2].group_id]
+
+
+@pytest.mark.parametrize("reason", ["calm", "room", "checkpoint"])
+def test_a_busy_node_empties_old_journal_files_later(reason: str) -> None:
+    """Each start begins a new file. Emptying the oldest one writes to all 10,000 logs, and doubled the time of their elections."""
+    logs = Logs()
+    store = logs.store
+    while not store._reclaim.target:
+        store._close_files()
+        store = open_store(logs.fs, SETTINGS)
+    assert store.next_background(busy=True) is None
+    if reason == "room":
+        store._journal.position = SETTINGS.journal_file_bytes // 2
+    store._checkpoints.wanted = reason == "checkpoint"
+    assert store.next_background(busy=reason != "calm") is not None
