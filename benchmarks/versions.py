@@ -2,6 +2,8 @@
 
 For differences of a few percent, which `make bench` cannot show on a noisy machine. Both clusters run all the time and take turns in short rounds of
 its workloads. They are started again several times, because each start has a speed of its own. The standard error is that between the starts.
+
+An idle cluster still takes some CPU time from the other one, which changes its latency. With `--alone` only one cluster runs at a time.
 """
 
 from __future__ import annotations
@@ -22,11 +24,13 @@ from benchmarks.processes import Children, Interrupted
 from benchmarks.runner import warm_up
 from benchmarks.systems.chronik import Chronik
 from benchmarks.workloads import catalogue
-from benchmarks.workloads.base import Workload
+from benchmarks.workloads.base import Values, Workload
 
 METRICS = ("mb_per_s", "cpu_s_per_gb", "p50_ms", "p99_ms")
 Ratios = dict[tuple[str, str], list[float]]
 """By workload and metric."""
+Results = dict[tuple[str, str, int], Values]
+"""By version, workload and round."""
 
 
 class OtherVersion(Chronik):
@@ -42,23 +46,35 @@ class OtherVersion(Chronik):
 
 def one_start(children: Children, workloads: Sequence[Workload], options: argparse.Namespace, reverse: bool) -> Ratios:
     """Start both versions, and return the ratios of all rounds. `reverse`: the other version begins."""
+    systems = [Chronik(children), OtherVersion(children, shlex.split(options.other))][:: -1 if reverse else 1]
+    found: Results = {}
+    for together in [[system] for system in systems] if options.alone else [systems]:
+        found |= run_together(children, together, workloads, options)
     ratios: Ratios = {}
+    for round_ in range(options.rounds):
+        for workload in workloads:
+            own, other = (found[name, workload.name, round_] for name in (Chronik.name, OtherVersion.name))
+            for metric in (metric for metric in METRICS if own.get(metric) and other.get(metric)):
+                ratios.setdefault((workload.name, metric), []).append(own[metric] / other[metric])
+    return ratios
+
+
+def run_together(children: Children, systems: Sequence[Chronik], workloads: Sequence[Workload], options: argparse.Namespace) -> Results:
+    found: Results = {}
     with ExitStack() as stack:
         contexts = []
-        for system in (Chronik(children), OtherVersion(children, shlex.split(options.other))):
+        for system in systems:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-versions-", dir=options.dir)))
             stack.callback(system.stop)
             system.start(directory)
             contexts.append(Context(system, children, directory, options.scale))
-        for context in contexts[::-1] if reverse else contexts:
+        for context in contexts:
             warm_up(context, 1.0)
         for round_ in range(options.rounds):
-            order = contexts[::-1] if (round_ + reverse) % 2 else contexts
             for workload in workloads:
-                values = {context.system.name: workload.run(context) for context in order}
-                for metric in (metric for metric in METRICS if values[Chronik.name].get(metric) and values[OtherVersion.name].get(metric)):
-                    ratios.setdefault((workload.name, metric), []).append(values[Chronik.name][metric] / values[OtherVersion.name][metric])
-    return ratios
+                for context in contexts[::-1] if round_ % 2 else contexts:
+                    found[context.system.name, workload.name, round_] = workload.run(context)
+    return found
 
 
 def summary(starts: Sequence[Ratios]) -> list[str]:
@@ -75,6 +91,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--other", required=True, help="command line of the other version's chronik-server")
     parser.add_argument("--only", default="", help="only workloads whose name contains this text")
+    parser.add_argument("--alone", action="store_true", help="stop one cluster before the other one starts")
     parser.add_argument("--starts", type=int, default=8)
     parser.add_argument("--rounds", type=int, default=2, help="of each start")
     parser.add_argument("--scale", type=float, default=0.25, help="factor for the size of the workloads")
