@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from broker.memory import MemoryAccount, MemoryBudget
-from broker.network.deadlines import Deadlines
+from broker.network.deadlines import Deadlines, client_has_left
 from broker.network.limits import ConnectionLimits, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
@@ -585,6 +585,8 @@ class Connection(asyncio.BufferedProtocol):
         if deadlines.closing:
             if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()
+        elif self.blocked & BLOCKED_EXCLUSIVE and not self._reading and client_has_left(self._transport):
+            self.close()  # a large request would go on for minutes
         elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
             listener.stats.connections_closed_slow += 1
             waited_ms = now_ms - deadlines.partial_since_ms

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import select
+
 from broker.network.limits import ConnectionLimits
 
 CLOSE_CHECKS = 2
@@ -36,3 +39,13 @@ class Deadlines:
             self.active = False
             self.last_active_ms = now_ms
         return now_ms - self.last_active_ms
+
+
+def client_has_left(transport: asyncio.Transport | None) -> bool:
+    """Whether the client has closed the connection. The event loop notices that only while it reads."""
+    connection = transport.get_extra_info("socket") if transport is not None else None
+    if connection is None or connection.fileno() < 0:
+        return False
+    events = select.poll()
+    events.register(connection.fileno(), getattr(select, "POLLRDHUP", 0))  # a reset is always reported
+    return bool(events.poll(0))

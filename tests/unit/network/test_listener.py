@@ -12,6 +12,7 @@ import uvloop
 
 from broker.handlers.registry import register_all
 from broker.io.clock import LoopClock
+from broker.network.connection import BLOCKED_CLOSING
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener, ListenError
@@ -223,3 +224,24 @@ async def test_two_listeners_share_a_port_with_reuse_port(node: Node) -> None:
     assert first.port == second.port
     await first.stop(100)
     await second.stop(100)
+
+
+@pytest.mark.parametrize("reset", [False, True])
+async def test_a_client_that_leaves_is_noticed_although_its_connection_is_not_read(node: Node, reset: bool) -> None:
+    """Large requests of such clients went on, and kept their memory, in a long run of the fuzzer."""
+    node.listener.limits = ConnectionLimits(waiting_bytes=1)
+    wire = await node.connect()
+    topics = [FetchTopic(topic="events", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1000)])]
+    for _ in range(2):
+        wire.send(1, 8, FetchRequest(max_wait_ms=600_000, min_bytes=1, max_bytes=1000, session_epoch=-1, topics=topics).encode(8), False)
+    await until(lambda: any(not connection.reading for connection in node.listener.connections))
+    (connection,) = node.listener.connections
+
+    def swept() -> bool:
+        connection.sweep(0, -1)
+        return connection.closed
+
+    assert not swept() and not connection.blocked & BLOCKED_CLOSING
+    wire.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
+    wire.writer.close()
+    await until(swept)
