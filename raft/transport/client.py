@@ -109,7 +109,7 @@ class PeerLink:
         channel = make_channel(self._address, self._config)
         session: Session | None = None
         try:
-            exchange: Any = channel.stream_stream(EXCHANGE_METHOD)
+            exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)
             call = exchange(metadata=self._metadata())
             try:
                 async with asyncio.timeout(self._config.connect_timeout_ms / 1000):
