@@ -71,7 +71,8 @@ class Elections:
         self._timing = context.timing
         self._repeated = log_messages.Repeated()
         self._crowd_ms = 0  # the most that an armed timer may be longer because of other groups
-        self._busy_ms = NEVER  # when many groups last waited for an election, for STILL_BUSY_MS
+        self.busy = False  # work that is not urgent should wait: many groups wait for an election, or did so a moment ago
+        self._crowded_ms = NEVER  # when a tick last saw that
         self._waiting: dict[GroupId, None] = {}  # groups whose campaign could not win, because no majority responds
 
     # Following
@@ -221,6 +222,7 @@ class Elections:
         backoff, now = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX), self._context.clock.now_ms() - waited_ms
         group.campaign_from_ms = now + backoff * low
         self._timers.arm(group.group_id, TimerKind.ELECTION, now + backoff * self._random.randrange(low, high))
+        self.busy |= self._crowded
 
     def _shorten_timers(self, now: int) -> None:
         """Shorten election timers that were extended while many more groups had no leader."""
@@ -258,9 +260,8 @@ class Elections:
         """Fire the timers that are due. Elections of partitions start only up to OPEN_ELECTIONS_MAX."""
         self._repeated.close(now)
         if self._crowded:
-            self._busy_ms = now
-        elif now - self._busy_ms >= STILL_BUSY_MS:
-            self._busy_ms = NEVER
+            self._crowded_ms = now
+        self.busy = self._crowded_ms != NEVER and now - self._crowded_ms < STILL_BUSY_MS
         if self._crowd_ms > OPEN_ELECTIONS_MAX * MS_PER_ELECTION and self._crowd_ms > 2 * self._timers.elections * MS_PER_ELECTION:
             self._shorten_timers(now)
         for group_id, kind in self._timers.take_due(now):
@@ -280,11 +281,6 @@ class Elections:
     def _is_congested(self) -> bool:
         """Whether a peer is congested. Silent ones do not count: they may be frozen, and their groups need new leaders."""
         return any(peer.congested and not peer.silent for peer in self._context.peers.values())
-
-    @property
-    def busy(self) -> bool:
-        """Whether work that is not urgent should wait: many groups wait for an election, or did so a moment ago."""
-        return self._busy_ms != NEVER or self._crowded
 
     @property
     def _crowded(self) -> bool:
