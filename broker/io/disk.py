@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import Protocol
 
 from broker.io.interpreter import TUNING
+from raft.threads import starting_helper_threads
 from wal.api import Flush
 from wal.uring import KernelWriter
 
@@ -43,7 +44,8 @@ class DiskThread:
         self._loop = loop
         self.queue: SimpleQueue[tuple[Runs, Done] | None] = queue if queue is not None else SimpleQueue()
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
-        self._thread.start()
+        with starting_helper_threads():
+            self._thread.start()
 
     def _serve(self) -> None:
         while (item := self.queue.get()) is not None:

@@ -14,6 +14,8 @@ from typing import Any
 
 import grpc
 
+from raft.threads import starting_helper_threads
+
 _aio: Any = grpc.aio  # its type stubs lack these functions
 
 
@@ -29,7 +31,8 @@ def start_poller() -> None:
 
     sockets.socketpair = create_without_blocking
     try:
-        _aio.init_grpc_aio()
+        with starting_helper_threads():
+            _aio.init_grpc_aio()
     finally:
         sockets.socketpair = create
 
