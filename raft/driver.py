@@ -84,6 +84,7 @@ class Driver:
         self._timer = 0  # number of the timer that counts
         self._sleeping = False
         self._waited_ms = min(settings.waited_ms, settings.timing.election_timeout_min * 3 // 4)  # the rest is for live leaders to connect
+        self._old_leases_end_ms = self.clock.now_ms() - settings.waited_ms + settings.timing.lease
         context = self.context = Context(world.clock, world.disk, settings.timing, self._turn, events.on_fatal)
         self.peers = context.peers
         self.catching_up = CatchingUp(context, self.groups, settings.max_waiting_bytes, settings.max_catch_up_bytes)
@@ -134,6 +135,8 @@ class Driver:
         group = RaftGroup(self.context, group_log, core, machine, owner, applied, self.elections.quarantine)
         self.groups[group.group_id] = group
         group_log.capture_state = machine.capture
+        if not group.fresh:
+            group.votes_from_ms = self._old_leases_end_ms
         self.elections.arm(group, self._waited_ms)
         group.touch()
         return group

@@ -83,6 +83,7 @@ class RaftGroup:
         "serving",
         "throttled",
         "uncommitted",
+        "votes_from_ms",
     )
 
     def __init__(
@@ -118,6 +119,7 @@ class RaftGroup:
         self.orphaned_by: Peer | None = None
         self.uncommitted: list[tuple[int, int]] = []  # (index, bytes) of our proposals that are not known to be committed
         self.contact_ms = NEVER  # when the last message of the current leader arrived
+        self.votes_from_ms = 0  # until then, a leader may have a lease that the former process of this node has confirmed
         self.reading = False  # entries to apply are being read from disk
         self.progress_moved = False
         self.reads_waiting: list[tuple[int, int, Callable[[int], None]]] = []  # ReadIndex: (asked at ms, index, done)

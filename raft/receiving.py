@@ -24,6 +24,7 @@ UNARY_ANSWERS = {
     MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESPONSE,
     MessageType.VOTE: MessageType.VOTE_RESPONSE,
 }
+PRE_VOTE, VOTE = MessageType.PRE_VOTE, MessageType.VOTE
 LEADER_SAYS = frozenset((MessageType.APPEND, MessageType.HEARTBEAT, MessageType.INSTALL_SNAPSHOT))
 
 
@@ -134,6 +135,8 @@ class Receiving:
                 elections.arm(group)
             if message.term > core.term:
                 core.step(message, False)
+        elif (kind == PRE_VOTE or kind == VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:
+            return  # the candidate asks again
         else:
             if message.term < core.term:
                 log_messages.old_term(group, message)

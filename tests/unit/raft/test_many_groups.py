@@ -237,6 +237,27 @@ def test_the_time_of_recovery_counts_for_the_first_election_timeout(waited_ms: i
     assert stage.open(1).campaign_from_ms == stage.clock.now + 1_000, "only for the groups that were recovered"
 
 
+@pytest.mark.parametrize("kind", [MessageType.PRE_VOTE, MessageType.VOTE])
+def test_a_restarted_node_does_not_vote_while_a_lease_may_count_on_it(kind: MessageType) -> None:
+    stage = Stage(DriverSettings(waited_ms=400))
+
+    def is_granted(group: RaftGroup) -> bool:
+        request = Batch([(group.group_id, Message(kind, 3, 1, 2, 5, 1))])
+        stage.driver.on_request(3, Lane.CONTROL, memoryview(b"".join(encode_batch(NodeIdentity(CLUSTER, 3, 1), request))))
+        stage.settle()
+        return any(group_id == group.group_id and not message.reject for batch in stage.batches(3) for group_id, message in batch.messages)
+
+    stage.core.save_hard_state(1, 2)
+    stage.settle()
+    stage.driver.close_group(stage.group.group_id)
+    recovered = stage.driver.open_group(stage.log, Machine(), 1, stage.owner)
+    assert is_granted(stage.open(1)), "a new group has had no leader"
+    stage.advance(480)
+    assert not is_granted(recovered)
+    stage.advance(20)
+    assert is_granted(recovered)
+
+
 def test_former_leaders_campaign_first_when_the_other_nodes_start_later() -> None:
     stage = Stage()
     crowd = [stage.open(number) for number in range(1, 4 * OPEN_ELECTIONS_MAX)]
