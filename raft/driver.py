@@ -83,6 +83,7 @@ class Driver:
         self._last_tick_ms = 0
         self._timer = 0  # number of the timer that counts
         self._sleeping = False
+        self._first_commits: dict[GroupId, None] = {}  # groups whose followers wait only for the commit of a new leader's no-op
         self._waited_ms = min(settings.waited_ms, settings.timing.election_timeout_min * 3 // 4)  # the rest is for live leaders to connect
         self._old_leases_end_ms = self.clock.now_ms() - settings.waited_ms + settings.timing.lease
         context = self.context = Context(world.clock, world.disk, settings.timing, self._turn, events.on_fatal)
@@ -321,21 +322,7 @@ class Driver:
         self.clock.call_later(delay_ms, partial(self._tick, self._timer))
 
     def _on_beat(self, now: int) -> None:
-        # `_process` reports leaders, and listeners may open or close groups, which changes these tables: iterate over copies.
-        context, groups = self.context, self.groups
-        first_commits = FIRST_COMMITS_WHILE_BUSY if self.elections.busy else GROUPS_PER_TURN
-        for group_id in list(islice(context.commit_to_send, GROUPS_PER_TURN)):
-            group = groups.get(group_id)
-            known = context.commit_to_send.pop(group_id, group_id) is None
-            if not known or group is None:
-                continue
-            if group.core.commit_index <= group.core.term_start_index:
-                first_commits -= 1
-                if first_commits < 0:
-                    context.commit_to_send[group_id] = None
-                    continue
-            group.core.broadcast_commit()
-            self._process_now(group)
+        self._send_commits()
         for group in self.catching_up.retry():
             if not group.closed:
                 self._process_now(group)
@@ -344,6 +331,26 @@ class Driver:
             if peer.out[Lane.CONTROL] and (few or peer.beat_ms <= recent_ms or peer.needs_every_beat()):
                 self.post.beat(peer)
             self.elections.check_peer(peer, now)
+
+    def _send_commits(self) -> None:
+        """Send new commit indexes with the heartbeats. Those of no-ops have a queue of their own, so that they never delay those of records."""
+        # `_process` reports leaders, and listeners may open or close groups, which changes these tables: iterate over copies.
+        waiting, first_commits = self.context.commit_to_send, self._first_commits
+        for group_id in list(islice(waiting, GROUPS_PER_TURN)):
+            waiting.pop(group_id, None)
+            group = self.groups.get(group_id)
+            if group is not None and group.core.commit_index <= group.core.term_start_index:
+                first_commits[group_id] = None
+            else:
+                self._send_commit(group)
+        for group_id in list(islice(first_commits, FIRST_COMMITS_WHILE_BUSY if self.elections.busy else GROUPS_PER_TURN)):
+            del first_commits[group_id]
+            self._send_commit(self.groups.get(group_id))
+
+    def _send_commit(self, group: RaftGroup | None) -> None:
+        if group is not None:
+            group.core.broadcast_commit()
+            self._process_now(group)
 
     def _process_now(self, group: RaftGroup) -> None:
         """Collect the group's messages now, so that they are sent with the heartbeat."""

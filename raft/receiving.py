@@ -135,7 +135,7 @@ class Receiving:
                 elections.arm(group)
             if message.term > core.term:
                 core.step(message, False)
-        elif (kind == PRE_VOTE or kind == VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:
+        elif kind in (PRE_VOTE, VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:
             return  # the candidate asks again
         else:
             if message.term < core.term:

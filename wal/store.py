@@ -428,13 +428,19 @@ class WalStore:
             if not self._reclaim.target:
                 return self._plan_file()
         if self._reclaim.target:
-            if busy and not (self._starved or self.disk_full or self._checkpoints.due) and journal.position < self.settings.journal_file_bytes // 2:
+            if busy and self._may_postpone_emptying():
                 return None
             job = self._empty_old_files()
             if job is None and self._starved and not journal.free and self._flush is None:
                 return self._plan_file()  # no room for the copies: add a file; it is removed when the others are empty
             return job
         return self._checkpoint_step() if self._checkpoints.due else None
+
+    def _may_postpone_emptying(self) -> bool:
+        """Whether nothing waits for the old journal files, and half of the current one is free for new entries."""
+        journal = self._journal
+        taken = journal.position + (self._kept_room() if self._dirty and not journal.free else 0)
+        return not (self._starved or self.disk_full or self._checkpoints.due) and taken < self.settings.journal_file_bytes // 2
 
     def _plan_space(self) -> BackgroundJob:
         return self._planned(SpaceJob(self.fs, self.directory, self.space_needed_bytes))

@@ -51,3 +51,17 @@ async def test_a_restart_does_not_wait_for_the_admin_interface_to_start(monkeypa
     node.finish.set()
     monkeypatch.setattr(node_module, "Node", lambda *_: node)
     assert await asyncio.wait_for(node_module.run_node(None, None, node.serve_admin), 30) == node_module.RESTART  # type: ignore[arg-type]
+
+
+async def test_a_node_stops_if_its_admin_interface_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(_: Any) -> None:
+        raise OSError("the port is taken")
+
+    node: Any = StoppingNode()
+    node.serve_admin = fail
+    node.restart.clear()
+    node.finish.set()
+    monkeypatch.setattr(node_module, "Node", lambda *_: node)
+    with pytest.raises(OSError, match="the port is taken"):
+        await asyncio.wait_for(node_module.run_node(None, None, fail), 5)  # type: ignore[arg-type]
+    assert node.stopped

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from raft.api import Lane
 from raft.core.core import Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
-from raft.driver import FIRST_COMMITS_WHILE_BUSY, DriverSettings
+from raft.driver import FIRST_COMMITS_WHILE_BUSY, GROUPS_PER_TURN, DriverSettings
 from raft.elections import CONGESTED_ELECTIONS_MAX, OPEN_ELECTIONS_MAX, STILL_BUSY_MS
 from raft.group import RaftGroup
 from raft.timers import TimerKind
 from raft.wire import Batch, NodeIdentity, encode_batch
 from tests.unit.raft.stage import CLUSTER, Machine, Stage
+from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP
+from wal.store import WalStore
 
 STEP = 2
 
@@ -199,6 +203,9 @@ def test_followers_get_fewer_commit_indexes_while_many_groups_wait_for_elections
         stage.open(1000 + number)
     stage.clock_until(lambda: 2 in stage.network.sent, 1000)
     assert sum(message.commit > 0 for batch in stage.batches(2) for _, message in batch.messages) == told
+    stage.answer_beats(200, 2, 3)
+    later = {group for batch in stage.batches(2) for group, message in batch.messages if message.commit > 0}
+    assert len(later) == 2 * FIRST_COMMITS_WHILE_BUSY - told
 
 
 def test_a_split_vote_is_repeated_soon_but_only_once() -> None:
@@ -274,18 +281,42 @@ def test_former_leaders_campaign_first_when_the_other_nodes_start_later() -> Non
 
 def test_commit_indexes_of_records_do_not_wait_for_elections() -> None:
     """Followers keep entries in memory until they know that they are committed, and a node can be busy for long."""
-    stage = Stage()
-    for number in range(1, 1 + 2 * FIRST_COMMITS_WHILE_BUSY):
+    stage = Stage(wal=replace(SMALL, journal_file_bytes=8 << 20))
+    for number in range(1, 2 * GROUPS_PER_TURN):
         stage.lead(stage.open(number))
     stage.lead()
-    stage.propose(b"x")
-    stage.settle()
-    stage.acknowledge(2)
     for number in range(2 * OPEN_ELECTIONS_MAX):
         stage.open(1000 + number)
-    stage.network.sent.clear()
-    stage.clock_until(lambda: 2 in stage.network.sent, 1000)
-    assert any(message.commit == stage.log.last_index == 2 for batch in stage.batches(2) for _, message in batch.messages)
+    stage.answer_beats(160, 2, 3)
+    for index in (2, 3):
+        stage.propose(b"x")
+        stage.settle()
+        stage.acknowledge(2)
+        stage.network.sent.clear()
+        stage.answer_beats(80, 2, 3)
+        assert any(message.commit == index for batch in stage.batches(2) for _, message in batch.messages)
+
+
+@pytest.mark.interpreted("replaces a method of WalStore")
+def test_background_work_learns_that_the_node_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage, asked = Stage(), set()
+    for number in range(1, 2 * OPEN_ELECTIONS_MAX):
+        stage.open(number)
+    monkeypatch.setattr(WalStore, "next_background", lambda _store, busy: asked.add(busy))
+    stage.settle()
+    stage.advance(100)
+    assert asked == {True}
+
+
+def test_meta_does_not_wait_behind_the_other_groups_of_a_restarted_node() -> None:
+    stage = Stage()
+    meta = stage.driver.open_group(stage.store.create_group(META_GROUP, "__meta", encode(simple((1, 2, 3)))), Machine(), 1, stage.owner)
+    stage.advance(10_000)
+    before = meta.campaigns
+    for number in range(1, 4 * OPEN_ELECTIONS_MAX):
+        stage.open(number)
+    stage.answer_beats(400, 2, 3)
+    assert meta.campaigns > before
 
 
 def test_many_groups_forget_a_lost_leader_and_campaign_as_soon_as_they_can_win() -> None:

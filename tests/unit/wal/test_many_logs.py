@@ -184,7 +184,7 @@ def test_the_store_lists_its_quarantined_logs() -> None:
     assert list(logs.store.quarantined) == list(logs.crash().quarantined) == [logs.all[2].group_id]
 
 
-@pytest.mark.parametrize("reason", ["calm", "room", "checkpoint"])
+@pytest.mark.parametrize("reason", ["calm", "room", "checkpoint", "starved", "full disk"])
 def test_a_busy_node_empties_old_journal_files_later(reason: str) -> None:
     """Each start begins a new file. Emptying the oldest one writes to all 10,000 logs, and doubled the time of their elections."""
     logs = Logs()
@@ -196,4 +196,28 @@ def test_a_busy_node_empties_old_journal_files_later(reason: str) -> None:
     if reason == "room":
         store._journal.position = SETTINGS.journal_file_bytes // 2
     store._checkpoints.wanted = reason == "checkpoint"
-    assert store.next_background(busy=reason != "calm") is not None
+    store._starved, store.disk_full = reason == "starved", reason == "full disk"
+    assert store._plan_journal(busy=reason != "calm") is not None
+
+
+def test_records_of_a_busy_node_do_not_wait_for_room_while_votes_are_flushed() -> None:
+    """Nearly the whole journal file can be reserved for copies of uncommitted entries. Only emptying the old files lowers that reserve."""
+    fs, size = MemoryFileSystem(Random(1)), 1 << 20
+    settings = replace(SMALL, journal_file_bytes=size, segment_bytes=4 * size, segment_piece_bytes=size, segment_piece_bytes_max=size)
+    store = open_store(fs, settings)
+    for number in range(240):
+        add(store.create_group(group_id(b"t" * 16, number), "t", b""))
+    settle(store)
+    while not store._reclaim.target:
+        store._close_files()
+        store = open_store(fs, settings)
+    voter, writer, *_ = store.groups.values()
+    for log in store.groups.values():
+        log.advance_commit(1)
+    add(writer, 1, 20_000)
+    for term in range(2, 12):
+        voter.save_hard_state(term, 0)
+        for job in filter(None, [store.next_flush(), store.next_background(busy=True)]):
+            job.run()
+            job.complete()
+    assert writer.flushed_index == writer.last_index
