@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from broker.memory import MemoryAccount, MemoryBudget
-from broker.network.deadlines import Deadlines, client_has_left
+from broker.network.deadlines import Deadlines, is_abandoned
 from broker.network.limits import ConnectionLimits, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
@@ -570,6 +570,8 @@ class Connection(asyncio.BufferedProtocol):
         if transport is None:
             return
         wanted = not (self.blocked & _STOPS_READING or self._unsplit_ns) and self._waiting_bytes < self._listener.limits.waiting_bytes
+        if self.produces and (self._waiting or self.blocked & BLOCKED_EXCLUSIVE):
+            wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
         if wanted == self._reading:
             return
         self._reading = wanted
@@ -585,7 +587,7 @@ class Connection(asyncio.BufferedProtocol):
         if deadlines.closing:
             if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()
-        elif self.blocked & BLOCKED_EXCLUSIVE and not self._reading and client_has_left(self._transport):
+        elif self.blocked & BLOCKED_EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
             self.close()  # a large request would go on for minutes
         elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
             listener.stats.connections_closed_slow += 1

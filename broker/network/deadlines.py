@@ -6,9 +6,12 @@ import asyncio
 import select
 
 from broker.network.limits import ConnectionLimits
+from broker.network.request import Request
 
 CLOSE_CHECKS = 2
 """A closing connection whose client does not read its last responses is aborted after so many checks."""
+ABANDONED_AFTER_NS = 1_000_000_000
+"""A shorter request is completed although its client has left: a producer with acks=0 does not wait for responses."""
 
 
 class Deadlines:
@@ -41,8 +44,10 @@ class Deadlines:
         return now_ms - self.last_active_ms
 
 
-def client_has_left(transport: asyncio.Transport | None) -> bool:
-    """Whether the client has closed the connection. The event loop notices that only while it reads."""
+def is_abandoned(request: Request, transport: asyncio.Transport | None) -> bool:
+    """Whether the request runs for long, and its client has closed the connection. The event loop notices that only while it reads."""
+    if request.route.now_ns() - request.started_ns < ABANDONED_AFTER_NS:
+        return False
     connection = transport.get_extra_info("socket") if transport is not None else None
     if connection is None or connection.fileno() < 0:
         return False

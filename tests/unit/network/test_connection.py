@@ -114,12 +114,19 @@ def test_a_second_response_to_a_request_is_ignored() -> None:
     assert server.stats.requests_in_flight == 0
 
 
+def test_a_consumer_is_read_while_its_requests_wait_so_that_a_disconnect_is_noticed() -> None:
+    server = Server()
+    client = server.client()
+    client.feed(client.frame(FETCH, 1, b"a") + client.frame(FETCH, 1, b"b"))
+    assert server.bodies == [b"a"] and not client.transport.paused
+
+
 def test_requests_behind_a_request_that_is_not_pipelined_wait() -> None:
     server = Server()
     client = server.client()
     client.feed(client.frame(FETCH, 1, b"a") + client.frame(PRODUCE, 1, b"b") + client.frame(FETCH, 1, b"c"))
     assert server.bodies == [b"a"]
-    assert not client.transport.paused  # a disconnect must still be noticed
+    assert client.transport.paused, "to notice a disconnect would drop the Produce"
     server.requests[0].reply(b"")
     server.clock.turn()
     assert server.bodies == [b"a", b"b", b"c"]
@@ -141,14 +148,14 @@ def test_reading_pauses_when_too_many_bytes_wait_for_dispatch() -> None:
     server = Server(ConnectionLimits(waiting_bytes=10_000))
     client = server.client()
     client.feed(client.frame(FETCH, 1, b""))
-    client.feed(client.frame(PRODUCE, 1, bytes(9_000)))
+    client.feed(client.frame(FETCH, 1, bytes(9_000)))
     assert not client.transport.paused
-    client.feed(client.frame(PRODUCE, 1, bytes(9_000)))
+    client.feed(client.frame(FETCH, 1, bytes(9_000)))
     assert client.transport.paused
     server.requests[0].reply(b"")
     server.clock.turn()
     assert not client.transport.paused
-    assert len(server.requests) == 3
+    assert len(server.requests) == 2
 
 
 def test_reading_pauses_when_too_many_bytes_are_in_flight() -> None:

@@ -31,7 +31,8 @@ def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLo
 
 
 class Node:
-    def __init__(self, listener: KafkaListener, broker: FakeBroker, pressure: Pressure, stats: NetworkStats) -> None:
+    def __init__(self, listener: KafkaListener, broker: FakeBroker, pressure: Pressure, stats: NetworkStats, dispatcher: Dispatcher) -> None:
+        self.dispatcher = dispatcher
         self.listener = listener
         self.broker = broker
         self.pressure = pressure
@@ -69,7 +70,7 @@ async def node() -> AsyncIterator[Node]:
     register_all(broker, dispatcher)
     listener = KafkaListener(dispatcher.dispatch, clock, stats, pressure, ConnectionLimits())
     await listener.start("127.0.0.1", 0)
-    yield Node(listener, broker, pressure, stats)
+    yield Node(listener, broker, pressure, stats, dispatcher)
     await listener.stop(1000)
     await dispatcher.stop()
 
@@ -245,3 +246,20 @@ async def test_a_client_that_leaves_is_noticed_although_its_connection_is_not_re
     wire.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
     wire.writer.close()
     await until(swept)
+
+
+@pytest.mark.parametrize(("requests", "partitions"), [(1, 300), (100, 60), (3000, 1)])
+async def test_a_producer_with_acks_0_may_close_at_once(node: Node, monkeypatch: pytest.MonkeyPatch, requests: int, partitions: int) -> None:
+    """A request for many partitions takes several turns. Its rest was dropped when the node noticed the close, with all requests behind it."""
+    monkeypatch.setattr(node.dispatcher.routes[0], "now_ns", lambda: 0)  # no request gets old, however slow the machine is
+    node.broker.add_topic("wide", partitions)
+    wire = await node.connect()
+    await until(lambda: node.listener.connections)
+    parts = [PartitionProduceData(index=index, records=batch(bytes(100))) for index in range(partitions)]
+    for _ in range(requests):
+        wire.send(0, 8, ProduceRequest(acks=0, timeout_ms=5000, topic_data=[TopicProduceData(name="wide", partition_data=parts)]).encode(8), False)
+    wire.writer.close()
+    while node.listener.connections:
+        node.listener.sweep()
+        await asyncio.sleep(0)
+    assert [len(node.broker.partitions.get("wide", index).batches) for index in range(partitions)] == [requests] * partitions
