@@ -14,7 +14,7 @@ def starting_helper_threads() -> Iterator[None]:
     Otherwise a thread that the event loop wakes often takes the loop's core, only to wait for the GIL or for the loop. New threads inherit the
     policy of their creator. Nothing changes if the operator has chosen a policy, or if the system does not allow it.
     """
-    changed = _change_policy(os.SCHED_OTHER, os.SCHED_BATCH)
+    changed = hasattr(os, "SCHED_BATCH") and _change_policy(os.SCHED_OTHER, os.SCHED_BATCH)
     try:
         yield
     finally:

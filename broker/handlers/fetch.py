@@ -300,11 +300,12 @@ class _PendingFetch:
             return
         if self._slot is None:
             self._slot = self._services.wheel.add(self._wait_ms, self)
-        if self._interrupted and self._has_moved() and self._available() >= self.bytes_min:
+        moved = self._interrupted and self._has_moved()
+        if moved and self._available() >= self.bytes_min:
             self._wake()
         else:
             self._wait()
-        if size:
+        if size or moved:
             self._results = []  # release the memory; they are read again when there is enough
 
     # Waiting

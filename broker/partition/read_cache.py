@@ -31,9 +31,11 @@ class ReadCache:
 
     def find(self, group: GroupId, offset: int) -> Entry | None:
         """Return the entry that contains `offset`. A linear search, because few entries per group are cached."""
-        for index, entry in self._by_group.get(group, {}).items():
+        entries = self._by_group.get(group, {})
+        for index, entry in entries.items():
             if entry.base_offset <= offset < entry.base_offset + entry.record_count:
                 self._order.move_to_end((group, index))
+                entries[index] = entries.pop(index)
                 return entry
         return None
 

@@ -25,6 +25,15 @@ def test_a_turn_ends_after_a_long_search(world: World, monkeypatch: pytest.Monke
     assert len(flat(decode_answer(*client.answers(), sent, FetchResponse, 8))) == 20
 
 
+def test_a_record_that_arrives_between_two_turns_is_returned_at_the_timeout_if_it_is_too_small(world: World) -> None:
+    client = world.client()
+    sent = client.send(1, 8, request(("events", 0, 0), *[("events", 1, 0)] * PARTITIONS_PER_TURN, max_wait_ms=500, min_bytes=10_000).encode(8))
+    stored = put(log(world), b"a")
+    assert not client.answers()
+    world.clock.advance(600)
+    assert flat(decode_answer(*client.answers(), sent, FetchResponse, 8))[0] == ("events", 0, 0, stored[0])
+
+
 def test_a_record_that_arrives_between_two_turns_of_a_request_ends_its_wait(world: World) -> None:
     client = world.client()
     sent = client.send(1, 8, request(("events", 0, 0), *[("events", 1, 0)] * PARTITIONS_PER_TURN, max_wait_ms=60_000).encode(8))

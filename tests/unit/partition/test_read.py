@@ -241,6 +241,13 @@ def test_read_cache_keeps_few_entries_of_a_partition_and_counts_their_buffers() 
     assert cache.size_bytes == 0
 
 
+def test_read_cache_keeps_the_entry_of_a_slow_consumer_beside_a_fast_one() -> None:
+    cache, group = ReadCache(), FakeLog().group_id
+    for index in range(2 * GROUP_ENTRIES_MAX):
+        cache.put(group, Entry(1, index, EntryKind.DATA, (bytes(40),), 40, 0, index, 1))
+        assert cache.find(group, 0) is not None
+
+
 def test_available_bytes_is_0_at_the_end(leader: Replica) -> None:
     assert leader.partition.available_bytes(7) == leader.partition.available_bytes(99) == 0
     assert leader.partition.available_bytes(6) >= 1
