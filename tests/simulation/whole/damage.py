@@ -8,6 +8,7 @@ The seed decides everything. Only one node of a run is damaged, because damage t
 from __future__ import annotations
 
 import argparse
+import logging
 import multiprocessing
 import sys
 import traceback
@@ -155,7 +156,7 @@ def run(damages: int, first: int = 0, processes: int = 2) -> list[str]:
     jobs = [(seed, DAMAGES_PER_RUN) for seed in range(first, first - (-damages // DAMAGES_PER_RUN))]
     counts: Counter[str] = Counter()
     errors = []
-    with multiprocessing.Pool(processes) as pool:
+    with multiprocessing.Pool(processes, logging.disable) as pool:  # the nodes would log each damage
         for _, found, error in pool.imap_unordered(run_seed, jobs):
             counts.update({name: number for name, number in found.items() if ": " in name})
             if error:
