@@ -191,13 +191,14 @@ class Cluster:
         self.counts[what if ok else f"{what}_not"] += 1
 
 
-def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0) -> Result:
+def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0, only_fault: str = "") -> Result:
     """One whole run.
 
     Args:
         seed: determines the whole run.
         workload: what clients do, one of WORKLOADS.
         fault_seconds: simulated time with faults.
+        only_fault: name of the only fault, for those with several steps: other faults usually interrupt them.
 
     Raises:
         Broken: an invariant does not hold; its text says which. Run the same seed again to see it again.
@@ -208,7 +209,7 @@ def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0)
         step_bytes = BLOCK_BYTES if workload == CLEANING else rewriting.STEP_BYTES  # so that a tiny segment takes several steps
         with strict_coordinators(), patch.object(rewriting, "STEP_BYTES", step_bytes):
             if workload != WHOLE:
-                return _run(Cluster(seed, workload), fault_seconds)
+                return _run(Cluster(seed, workload), fault_seconds, only_fault)
             cluster = WholeCluster(seed)
             healed_ms = cluster.run()
             return Result(seed, cluster.scheduler.fingerprint(), cluster.scheduler.events, healed_ms, cluster.counts)
@@ -216,14 +217,14 @@ def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0)
         logging.disable(disabled)
 
 
-def _run(cluster: Cluster, fault_seconds: float) -> Result:
+def _run(cluster: Cluster, fault_seconds: float, only_fault: str) -> Result:
     scheduler = cluster.scheduler
     scheduler.after_event = cluster.invariants.after_event
     for node in cluster.nodes.values():
         node.start()
     cluster.workload.start()
     scheduler.at(STEP_US, cluster.reconcile)
-    faults = Faults(cluster)
+    faults = Faults(cluster, only_fault)
     faults.start()
     scheduler.run_until(int(fault_seconds * SECOND_US))
     faults.heal()

@@ -7,12 +7,14 @@ a majority with intact files.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from broker.coordinator.transactions.state import DECIDED
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from tests.simulation.scheduler import SECOND_US
+from tests.unit.wal.helpers import damage_flush
 from wal.entry import GroupId
 from wal.settings import BLOCK_BYTES
 
@@ -21,13 +23,15 @@ if TYPE_CHECKING:
 
     from tests.simulation.cluster import Cluster
     from tests.simulation.node import SimNode
+    from tests.simulation.watching import WatchedStore
     from tests.simulation.world import Session
 
 
 class Faults:
     """Starts one random fault after the other until `heal`. `kinds` by name, with their weights."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, only: str = "") -> None:
+        """`only`: name of the only kind. It then has the time to complete before it happens again."""
         self.cluster = cluster
         self.random: Random = cluster.random
         self.active = True
@@ -43,6 +47,7 @@ class Faults:
             self.crash_all: 1,
             self.power_loss_keeps_nothing: 1,
             self.stop_process: 2,
+            self.stop_leader: 3,
             self.cut_one_way: 2,
             self.isolate: 2,
             self.isolate_leader: 2,
@@ -64,7 +69,7 @@ class Faults:
         if len(cluster.node_ids) > len(cluster.first_voters):
             kinds[self.move_replica] = 4
         if cluster.victim:
-            kinds |= {self.flip_bits: 4, self.damage_after_recovery: 3}
+            kinds |= {self.flip_bits: 4, self.damage_after_recovery: 3, self.damage_replacement: 3}
         if cluster.configs:
             kinds |= {self.follower_away: 5, self.cancelled_move: 0 if cluster.victim else 5}
         if cluster.workload.coordinators:
@@ -75,20 +80,21 @@ class Faults:
                 self.isolate_coordinator: 3,
                 self.transfer_coordinator: 2,
             }
-        self.kinds = [kind for kind, weight in kinds.items() for _ in range(weight)]
+        self.kinds = [kind for kind, weight in kinds.items() for _ in range(weight) if only in ("", kind.__name__)]
+        self._rest_us = (2 * SECOND_US, 4 * SECOND_US) if only else cluster.workload.fault_rest_us
 
     def start(self) -> None:
         self.cluster.scheduler.at(self.random.randrange(100_000, SECOND_US), self._next)
 
     def _next(self) -> None:
-        if not self.active:
+        if not self.active or not self.kinds:
             return
         kind = self.random.choice(self.kinds)
         name = getattr(kind, "__name__", "")
         self.cluster.counts[f"fault_{name}"] += 1
         self.cluster.scheduler.trace(name)
         kind()
-        self.cluster.scheduler.at(self.random.randrange(*self.cluster.workload.fault_rest_us), self._next)
+        self.cluster.scheduler.at(self.random.randrange(*self._rest_us), self._next)
 
     def _later(self, low_us: int, high_us: int, callback: Callable[[], None]) -> None:
         self.cluster.scheduler.at(self.random.randrange(low_us, high_us), callback)
@@ -182,11 +188,19 @@ class Faults:
             self._crash(node, nothing_kept=True)
 
     def stop_process(self) -> None:
-        node = self._any()
+        self._stop(self._any(), 50_000)
+
+    def stop_leader(self) -> None:
+        """It continues when the others have a new leader, and only its lease shows that."""
+        leader = self.cluster.leader_of(self.random.choice(list(self.cluster.topics)))
+        if leader is not None:
+            self._stop(leader, 2 * SECOND_US)
+
+    def _stop(self, node: SimNode, at_least_us: int) -> None:
         if node.up and not node.clock.stopped:
             clock = node.clock
             clock.stopped = True
-            self._later(50_000, 4 * SECOND_US, clock.resume)
+            self._later(at_least_us, 4 * SECOND_US, clock.resume)
 
     # Network
 
@@ -315,6 +329,50 @@ class Faults:
         self._damage(node, paths)
         if self.random.random() < 0.5:
             self._crash(node)
+
+    def damage_replacement(self) -> None:
+        """The no-op of a new leader is replaced by that of the next one. The flush that did it is damaged as soon as a checkpoint covers it.
+
+        Both entries have the same index and no records, so only their terms show which one recovery has found.
+        """
+        cluster, cuts = self.cluster, self.cluster.network.cuts
+        victim, group_id = cluster.nodes[cluster.victim], self.random.choice(list(cluster.topics))
+        leader, pairs = cluster.leader_of(group_id), [(victim.id, other) for other in cluster.node_ids if other != victim.id]
+        if leader is None or leader is victim:
+            return
+        term = leader.groups[group_id].core.term
+        cut = False
+
+        def trap(node: SimNode, group: Any) -> bool:
+            nonlocal cut
+            if not self.active or group.group_id != group_id or group.core.role != Role.LEADER or group.core.term <= term:
+                return not self.active
+            if node is victim and not cut:
+                cut = True
+                cuts.update(pairs)
+                return False
+            if cut:
+                cuts.subtract(pairs)
+                self._damage_truncation(victim, victim.watched, victim.watched.truncating_flush, 300)
+            return True
+
+        cluster.traps.append(trap)
+        leader.clock.run(lambda: leader.groups[group_id].transfer_leadership(victim.id))
+
+    def _damage_truncation(self, node: SimNode, watched: WatchedStore, earlier: int, tries: int) -> None:
+        """Wait for a truncation after flush `earlier`, and for a checkpoint after the flush that follows it."""
+        if not (self.active and tries and node.up and node.watched is watched):
+            return
+        number = watched.truncating_flush
+        if earlier < number < watched.checkpointed_flush:
+            with suppress(AssertionError):  # its journal file was used again
+                damage_flush(node.files, number)
+                self.cluster.counts["truncation_damaged"] += 1
+            self._crash(node)
+            return
+        if earlier < number < node.store.flushed_number:
+            node.store._checkpoints.wanted = True
+        self._later(1000, 3000, lambda: self._damage_truncation(node, watched, earlier, tries - 1))
 
     # Membership and leadership
 

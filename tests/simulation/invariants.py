@@ -76,6 +76,24 @@ class OneLeaderPerTerm(Invariant):
                 self.fail(group, f"nodes {found} and {node.id} both lead term {group.core.term}")
 
 
+class ServesOnlyItsTerm(Invariant):
+    """A request may arrive after any event, so a leader that learns of a new term must stop serving at once."""
+
+    def look(self, node: SimNode, group: Any) -> None:
+        if group.serving and group.core.term != group.known_term:
+            self.fail(group, f"node {node.id} led term {group.known_term}, and still serves in term {group.core.term}")
+
+
+class LeaseExcludesNewLeader(Invariant):
+    """Raft thesis 6.4.1: while the lease of a leader is valid, no leader of a later term serves."""
+
+    def look(self, node: SimNode, group: Any) -> None:
+        for other in self.cluster.nodes.values() if group.serving else ():
+            old: Any = other.groups.get(group.group_id) if other.up else None
+            if old is not None and old.core.term < group.core.term and old.lease_valid():
+                self.fail(group, f"node {node.id} serves in term {group.core.term}, and node {other.id} has a lease for term {old.core.term}")
+
+
 class NewLeader(Invariant):
     """Calls `look_at_leader` once for each new leader."""
 
@@ -352,6 +370,8 @@ class Invariants:
         self.watermarks = HighWatermarkMonotonic(cluster)
         self.all: list[Invariant] = [
             OneLeaderPerTerm(cluster),
+            ServesOnlyItsTerm(cluster),
+            LeaseExcludesNewLeader(cluster),
             ElectedByQuorum(cluster),
             self.committed,
             LeaderCompleteness(cluster),

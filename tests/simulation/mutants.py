@@ -364,6 +364,10 @@ MUTANTS: dict[str, Callable[[], list[Patch]]] = {
     **CLEANING_MUTANTS,
 }
 WORKLOAD_OF = dict.fromkeys(COORDINATOR_MUTANTS, COORDINATORS) | dict.fromkeys(NODE_MUTANTS, WHOLE) | dict.fromkeys(CLEANING_MUTANTS, CLEANING)
+ONLY_FAULT_OF = {
+    "lease not looked at": "stop_leader",
+    "terms below the checkpoint are not compared": "damage_replacement",
+}
 
 
 @contextmanager
@@ -392,7 +396,7 @@ def hunt(job: tuple[str, int]) -> tuple[str, int, str]:
     with mutated(name):
         for seed in range(seeds):
             try:
-                run_seed(seed, workload)
+                run_seed(seed, workload, only_fault=ONLY_FAULT_OF.get(name, ""))
             except Exception as error:  # noqa: BLE001 - any end but success kills the mutant
                 return name, seed + 1, f"{type(error).__name__}: {error}".splitlines()[0][:110]
     return name, -1, "survived"
@@ -400,7 +404,7 @@ def hunt(job: tuple[str, int]) -> tuple[str, int, str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--seeds", type=int, default=500)
     parser.add_argument("--only", default="")
     parser.add_argument("--processes", type=int, default=2)
     options = parser.parse_args()

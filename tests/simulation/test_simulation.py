@@ -33,6 +33,7 @@ FAULT_KINDS = (
     "crash_all",
     "power_loss_keeps_nothing",
     "stop_process",
+    "stop_leader",
     "cut_one_way",
     "isolate",
     "isolate_leader",
@@ -50,6 +51,7 @@ FAULT_KINDS = (
     "crash_twice",
     "flip_bits",
     "damage_after_recovery",
+    "damage_replacement",
     "transfer",
     "load",
     "move_replica",
@@ -133,6 +135,11 @@ def test_same_seed_same_trace_in_every_process() -> None:
     result = run_seed(7)
     found.add(f"{result.fingerprint} {result.events} {sorted(result.counts.items())}\n")
     assert len(found) == 1
+
+
+@pytest.mark.parametrize(("fault", "effect"), [("stop_leader", "suspected"), ("damage_replacement", "truncation_damaged")])
+def test_faults_that_others_would_interrupt(fault: str, effect: str) -> None:
+    assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in range(30))
 
 
 QUICK_MUTANTS = (

@@ -31,6 +31,9 @@ class WatchedStore:
         self._store = store
         self._counts = counts
         self._generation = store._journal.generation
+        self._checkpoint: CheckpointJob | None = None
+        self.truncating_flush = 0  # number of the last flush with a truncation
+        self.checkpointed_flush = 0  # the last flush that a completed checkpoint covers
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
@@ -45,12 +48,17 @@ class WatchedStore:
         if job is not None:
             items = [item for frames in job.groups if frames.slow or frames.items for item in frames.items if type(item) is not Entry]
             counts["journal_copies"] += any(type(item) is Copy for item in items)
-            counts["truncations"] += any(getattr(item, "kind", None) == FrameKind.TRUNCATE_SUFFIX for item in items)
+            if any(getattr(item, "kind", None) == FrameKind.TRUNCATE_SUFFIX for item in items):
+                counts["truncations"] += 1
+                self.truncating_flush = job.number
             counts["seals"] += not job.groups
         return job
 
     def next_background(self, busy: bool = False) -> Any:
+        if self._checkpoint is not None and self._checkpoint.failure is None:
+            self.checkpointed_flush = self._checkpoint.checkpoint.flush_number
         job = self._store.next_background(busy)
+        self._checkpoint = job if type(job) is CheckpointJob else None
         self._counts["checkpoints"] += type(job) is CheckpointJob
         if type(job) is WriteBehindJob:
             self._counts["segment_rolls"] += sum(task.header is not None for task in job.tasks)
