@@ -137,11 +137,15 @@ class JournalScan:
     sealed: bool = True
     torn: str = ""  # reason why the last flush is invalid, "" for none
 
+    def miss(self, number: int, reason: str) -> None:
+        """Flush `number` is missing, and perhaps some before it."""
+        self.last_number = max(self.last_number, number)
+        self.gaps.append((number, reason))
+
     def miss_next(self, reason: str) -> None:
         """Behind the last flush at least one more is missing. Its number stays free: the next recovery finds the same gap, also when it
         comes before any quarantine is durable."""
-        self.last_number += 1
-        self.gaps.append((self.last_number, reason))
+        self.miss(self.last_number + 1, reason)
 
 
 def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_checkpoint: bool) -> JournalScan:
@@ -156,7 +160,6 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
     cut = [file for file in files if file.cut_short and file.generation in (0, files[-1].generation)]
     places = [(file, place) for file in files for place in file.blocks]
     scan.generation = max((place.header.generation for _, place in places), default=0)
-    last_number = max((place.header.number for _, place in places), default=0)
     expected = 0
     for at, (file, place) in enumerate(places):
         header = place.header
@@ -164,13 +167,17 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
             following = places[at + 1][1].header
             if following.generation > header.generation and following.number <= header.number:
                 continue  # a torn flush that an earlier recovery ignored; it reused the number in a new generation
-        block = read_block(file.data, header, file.path, place.position)
-        if not block.whole and header.number == last_number and header.number > checkpoint_flush and not cut:
-            scan.torn = block.problem or block.bad_frames[0][1]
-            break
+        where = f"{file.path}: position {place.position}"
+        if header.number < expected:  # a block that the disk wrote to the wrong place, perhaps over the next flush; it must not be applied twice
+            scan.miss(expected, f"{where}: flush {header.number} follows flush {expected - 1}")
+            continue
         wanted = expected or min(header.number, checkpoint_flush + 1)
         if header.number != wanted:
-            scan.gaps.append((header.number - 1, f"{file.path}: position {place.position}: flush {header.number} follows flush {wanted - 1}"))
+            scan.miss(header.number - 1, f"{where}: flush {header.number} follows flush {wanted - 1}")
+        block = read_block(file.data, header, file.path, place.position)
+        if not block.whole and at + 1 == len(places) and header.number > checkpoint_flush and not cut:
+            scan.torn = block.problem or block.bad_frames[0][1]
+            break
         scan.blocks.append(block)
         expected = header.number + 1
         scan.last_number = max(scan.last_number, header.number)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import permutations
 from random import Random
 
 import pytest
 
-from tests.unit.wal.helpers import GROUP, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
+from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
 from wal.api import AppliedState
 from wal.entry import group_id
 from wal.filesystem import parent
@@ -18,6 +20,7 @@ from wal.recovery import VOTE_UNKNOWN
 from wal.settings import BLOCK_BYTES
 
 OTHER = group_id(bytes(16), 1)
+ONE_FILE = replace(SMALL, journal_file_bytes=128 << 10)
 
 
 def append(log: GroupLog, payload: bytes, term: int) -> None:
@@ -245,3 +248,49 @@ def test_a_log_that_is_trimmed_beyond_its_segments_is_recovered() -> None:
     log = open_store(fs).groups[GROUP]
     assert log.quarantined == ""
     assert (log.last_index, log.last_term, log.applied_state) == (6, 3, AppliedState(6, b"state"))
+
+
+def journal_with_a_truncation(checkpoint_after: int) -> tuple[MemoryFileSystem, GroupLog, str, range]:
+    """Sealed flushes of one or two blocks. Returns the journal file, and the positions of its blocks with one unused block."""
+    fs = MemoryFileSystem(Random(1))
+    store = open_store(fs, ONE_FILE)
+    log = store.create_group(GROUP, "topic", b"voters")
+    steps = (
+        lambda: (append(log, b"first", 1), append(log, b"former", 1)),
+        lambda: log.truncate_suffix(2),
+        lambda: append(log, b"latter" * 800, 2),
+        lambda: log.save_hard_state(3, 1),
+        lambda: append(log, b"last" * 1200, 3),
+    )
+    for number, step in enumerate(steps):
+        step()
+        flush(store)
+        if number == checkpoint_after:
+            checkpoint(store)
+    store.note_idle()
+    settle(store)
+    fs.crash(Random(1), "none")
+    return fs, log, store._journal.current.path, range(0, store._journal.position + BLOCK_BYTES, BLOCK_BYTES)
+
+
+@pytest.mark.parametrize("checkpoint_after", range(5))
+def test_a_block_that_is_written_to_another_place_is_harmless_or_noticed(checkpoint_after: int) -> None:
+    """An old flush was replayed a second time, behind newer ones. Its truncation removed acknowledged entries, or the start failed."""
+    fs, before, path, positions = journal_with_a_truncation(checkpoint_after)
+    for source, target in permutations(positions, 2):
+        damaged = fs.clone()
+        damaged.lose_block(path, target, source)
+        log = open_store(damaged, ONE_FILE).groups[GROUP]
+        assert log.quarantined or payloads(log) == payloads(before), (source, target)
+        assert log.quarantined.startswith(VOTE_UNKNOWN) or log.hard_state == before.hard_state, (source, target)
+
+
+def test_a_torn_flush_proves_that_the_one_before_it_was_complete() -> None:
+    fs, store, log = new_store()
+    for payload in (b"first", b"acknowledged", b"torn"):
+        append(log, payload, 1)
+        flush(store)
+    fs.crash(Random(1), "none")
+    damage_flush(fs, store.flushed_number)
+    damage_flush(fs, store.flushed_number - 1, position=10)
+    assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
