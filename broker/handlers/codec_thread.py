@@ -18,7 +18,8 @@ INLINE_BYTES = 8 * 1024
 DECODED_FACTOR, DECODED_BYTES_MAX = 50, 100 * 1024 * 1024
 DECODING_NS_PER_BYTE = 200
 THREAD_REST_FACTOR = 9
-"""After each computation, no further large request begins for this multiple of its time. The thread and the event loop share one interpreter."""
+"""After each computation, no further large request begins for this multiple of its time; longer while the node writes records. The thread and the
+event loop share one interpreter."""
 REST_NS_MAX = 1_000_000_000
 FREED_AT_ONCE = 25
 
@@ -67,7 +68,7 @@ class CodecThread:
                 end_ns = request.route.now_ns()
                 share = request.connection.administrative
                 share.turns.charge(share, end_ns - start_ns, end_ns)
-                self._rest_until_ns = end_ns + min(THREAD_REST_FACTOR * (end_ns - start_ns), REST_NS_MAX)
+                self._rest_until_ns = end_ns + min(share.turns.lengthened(THREAD_REST_FACTOR * (end_ns - start_ns)), REST_NS_MAX)
 
 
 def discard(structure: Structure) -> None:

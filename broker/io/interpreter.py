@@ -17,8 +17,8 @@ SMALL_BYTES = 32 << 10
 """A flush below this size ends it. The last flush of a node that becomes idle always does."""
 BULK_SWITCH_SECONDS = 0.005
 BULK_YOUNG_OBJECTS = 10_000
-COMPUTING_SWITCH_SECONDS = 0.00005
-"""While another thread runs Python code, the event loop waits this long after each of its system calls."""
+COMPUTING_SWITCH_SECONDS = 0.0002
+"""While another thread runs Python code, the event loop waits this long after each of its system calls. It is interrupted as often, too."""
 
 
 class Tuning:

@@ -22,7 +22,7 @@ CREDIT_NS = 10_000_000
 NEW_NS = 2_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
 REST_MS_MAX = 50
-GIVE_WAY_FACTOR = 3
+GIVE_WAY_FACTOR = 5
 
 
 class Share:
@@ -105,6 +105,10 @@ class Turns:
         """`spent_ns` with which `share` would compete now. The lowest is the next."""
         return max(share.spent_ns, self._level_ns - CREDIT_NS) if share.spent_ns else self._level_ns + NEW_NS
 
+    def lengthened(self, rest: int) -> int:
+        """The time `rest`, or a multiple of it while more urgent work is in progress."""
+        return rest * GIVE_WAY_FACTOR if self.give_way() else rest
+
     def end(self) -> None:
         """Begin nothing more in this turn of the event loop."""
         self.full = True
@@ -120,7 +124,7 @@ class Turns:
         if rest_ms and self._unrested_ns > TURN_NS:
             self._unrested_ns = 0
             self.full = True
-            self._call_later(rest_ms * (GIVE_WAY_FACTOR if self.give_way() else 1), self._serve)
+            self._call_later(self.lengthened(rest_ms), self._serve)
         else:
             self._serve()
 
