@@ -26,7 +26,7 @@ from wal.frame import (
     unpack_created,
     unpack_header,
 )
-from wal.journal import BLOCK_HEADER_BYTES, BlockHeader, BlockKind, padded, unpack_block
+from wal.journal import BLOCK_HEADER_BYTES, BlockHeader, BlockKind, unpack_block
 from wal.segment import SegmentInfo
 from wal.settings import BLOCK_BYTES
 
@@ -82,7 +82,7 @@ def read_block(data: memoryview, header: BlockHeader, path: str, position: int) 
 def scan_file(data: memoryview, path: str, salt: int, oldest_generation: int) -> list[BlockHeaderAt]:
     """Positions of all blocks of the newest generation in a journal file, ascending; none if that is older than `oldest_generation`.
 
-    Skips from block to block while they are consecutive. After a gap it checks every 4 KiB, because a later flush proves damage.
+    Checks every 4 KiB: a later flush proves damage, and the length in a misplaced header must not hide it.
     """
     found: list[BlockHeaderAt] = []
     position = 0
@@ -97,7 +97,7 @@ def scan_file(data: memoryview, path: str, salt: int, oldest_generation: int) ->
             generation = header.generation
             found.clear()
         found.append(BlockHeaderAt(header, position))
-        position += padded(header.length) if position + header.length <= size else BLOCK_BYTES
+        position += BLOCK_BYTES
     return found
 
 
@@ -164,8 +164,9 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
     for at, (file, place) in enumerate(places):
         header = place.header
         if at + 1 < len(places):
-            following = places[at + 1][1].header
-            if following.generation > header.generation and following.number <= header.number:
+            after = places[at + 1][1]
+            first_number = after.header.number - (after.position > 0)  # at most; the first flush of that file may be lost
+            if after.header.generation > header.generation and first_number <= header.number:
                 continue  # a torn flush that an earlier recovery ignored; it reused the number in a new generation
         where = f"{file.path}: position {place.position}"
         if header.number < expected:  # a block that the disk wrote to the wrong place, perhaps over the next flush; it must not be applied twice

@@ -294,3 +294,45 @@ def test_a_torn_flush_proves_that_the_one_before_it_was_complete() -> None:
     damage_flush(fs, store.flushed_number)
     damage_flush(fs, store.flushed_number - 1, position=10)
     assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
+
+
+def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lost() -> None:
+    fs, store, log = new_store()
+    other = store.create_group(OTHER, "other", b"voters")
+    append(log, b"first", 1)
+    append(log, b"kept", 1)
+    settle(store)
+    log.truncate_suffix(2)
+    append(log, b"never acknowledged", 2)
+    append(other, b"x" * 6000, 1)
+    path, position = store._journal.current.path, store._journal.position
+    flush(store)
+    fs.crash(Random(1), "none")
+    fs.lose_block(path, position + BLOCK_BYTES)  # torn only in the payload of the other group
+    store = open_store(fs)
+    assert payloads(store.groups[GROUP]) == [b"first", b"kept"] and not store.quarantined
+    append(store.groups[GROUP], b"third", 3)
+    flush(store)
+    fs.crash(Random(1), "none")
+    fs.lose_block(store._journal.current.path, 0)
+    log = open_store(fs).groups[GROUP]
+    assert log.quarantined and payloads(log) == [b"first", b"kept"]
+
+
+def test_the_length_in_a_misplaced_header_hides_no_flush() -> None:
+    fs, store, log = new_store()
+    path, position = store._journal.current.path, store._journal.position
+    append(log, b"x" * 13_000, 1)  # uncommitted, so that its file stays needed
+    flush(store)
+    fs.crash(Random(1), "none")
+    open_store(fs)._checkpoint_now()
+    fs.crash(Random(1), "none")
+    store = open_store(fs)
+    store.groups[GROUP].save_hard_state(99, 2)
+    flush(store)
+    store.note_idle()
+    flush(store)
+    fs.crash(Random(1), "none")
+    fs.open(store._journal.current.path, write=True).pwrite_durably(fs.open(path).pread(BLOCK_BYTES, position), 0)
+    log = open_store(fs).groups[GROUP]
+    assert log.quarantined.startswith(VOTE_UNKNOWN) or log.hard_state == (99, 2)
