@@ -365,7 +365,7 @@ class Faults:
             return
         number = watched.truncating_flush
         if earlier < number < watched.checkpointed_flush:
-            with suppress(AssertionError):  # its journal file was used again
+            with suppress(AssertionError, OSError):  # its journal file was used again, or another fault makes reads fail
                 damage_flush(node.files, number)
                 self.cluster.counts["truncation_damaged"] += 1
             self._crash(node)
