@@ -92,7 +92,7 @@ class MemoryLimiter:
                 stuck.append((held, connection))
         if self._ticks <= GRACE_TICKS:
             return
-        too_much = self._budget.used_bytes - self._budget.short_bytes
+        too_much = self._budget.used_bytes - self._budget.mark_bytes
         for held, connection in sorted(stuck, key=_size, reverse=True):
             if too_much <= 0:
                 return

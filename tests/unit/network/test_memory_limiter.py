@@ -205,3 +205,16 @@ def test_idle_limit_is_shorter_when_most_connections_are_in_use() -> None:
         server.listener.sweep()
     assert all(client.transport.closing for client in silent)
     assert not busy.transport.closing
+
+
+def test_a_client_that_does_not_read_cannot_keep_the_budget_short_after_a_peak() -> None:
+    """The budget stays short until a sixteenth below its threshold. In between no connection was closed, and fetches stayed small for ever."""
+    server = Bounded()
+    client, peak = server.client(), server.budget.account("peak")
+    unread_response(server, client, server.budget.short_bytes - MIB // 4)
+    peak.set(MIB)
+    peak.set(0)
+    assert server.budget.short
+    for _ in range(6):
+        server.clock.advance(1_000)
+    assert server.stats.connections_closed_slow > 0
