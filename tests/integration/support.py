@@ -51,7 +51,8 @@ def lead_again(cluster: ProcessCluster, topic: str, node: int, seconds: float = 
     def leads() -> bool:
         if cluster.partition_leader(topic) != node:
             admin.elect_leaders(ElectionType.PREFERRED, [TopicPartition(topic, 0)]).result(seconds)
-        return cluster.partition_leader(topic) == node
+        with Wire(cluster.nodes[node].kafka) as wire:  # the others name a new leader before it has committed its first entry and serves
+            return cluster.partition_leader(topic) == node and not wire.earliest(topic)[0]
 
     wait_until(f"node {node} to lead {topic} again", leads, seconds)
 

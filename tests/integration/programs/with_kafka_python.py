@@ -90,7 +90,8 @@ class KafkaPythonReader:
 
     def poll(self, seconds: float) -> list[Row]:
         try:
-            found = self.consumer.poll(timeout_ms=int(seconds * 1000))
+            # While the library looks for the coordinator, it raises if it asks a dead node for metadata.
+            found = patiently(lambda: self.consumer.poll(timeout_ms=int(seconds * 1000)))
         except FencedInstanceIdError as error:
             raise FencedError(str(error)) from None
         rows = [Row(one.partition, one.offset, one.value, one.timestamp) for batch in found.values() for one in batch]
