@@ -129,9 +129,9 @@ def read_scanned(fs: FileSystem, path: str, salt: int, oldest_generation: int) -
     return ScannedFile(path, data, scan_file(data, path, salt, oldest_generation))
 
 
-def journal_rows(fs: FileSystem, path: str) -> Iterator[FrameInfo]:
-    """All frames of one journal file."""
-    scanned = read_scanned(fs, path, 0, 0)
+def journal_rows(fs: FileSystem, path: str, salt: int) -> Iterator[FrameInfo]:
+    """All frames of one journal file. Without the `salt` of its directory, a record may pass for a block."""
+    scanned = read_scanned(fs, path, salt, 0)
     for place in scanned.blocks:
         block = read_block(scanned.data, place.header, path, place.position)
         reasons = {int(reason.partition(": position ")[2].partition(": ")[0]): reason for _, reason in block.bad_frames}

@@ -113,7 +113,7 @@ def dump(path: Path, fs: FileSystem | None = None, span: Span = ALL, shown: Show
         if isinstance(source, Contents):
             yield from _partition_rows(fs, source, span, {} if shown is None else shown)
         else:
-            rows = segment_rows(fs, source) if is_segment(source) else journal_rows(fs, source)
+            rows = segment_rows(fs, source) if is_segment(source) else journal_rows(fs, source, read_salt(fs, parent(parent(source))))
             yield from (row for row in rows if row.checksum != "ok" or span.has_row(row))
 
 

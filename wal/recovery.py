@@ -163,11 +163,8 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
     expected = 0
     for at, (file, place) in enumerate(places):
         header = place.header
-        if at + 1 < len(places):
-            after = places[at + 1][1]
-            first_number = after.header.number - (after.position > 0)  # at most; the first flush of that file may be lost
-            if after.header.generation > header.generation and first_number <= header.number:
-                continue  # a torn flush that an earlier recovery ignored; it reused the number in a new generation
+        if at + 1 < len(places) and _was_ignored(file, place, places[at + 1][1]):
+            continue
         where = f"{file.path}: position {place.position}"
         if header.number < expected:  # a block that the disk wrote to the wrong place, perhaps over the next flush; it must not be applied twice
             scan.miss(expected, f"{where}: flush {header.number} follows flush {expected - 1}")
@@ -188,6 +185,19 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
     if cut:
         scan.miss_next(f"{cut[0].path}: position {len(cut[0].data)}: the file is cut short")
     return scan
+
+
+def _was_ignored(file: ScannedFile, place: BlockHeaderAt, after: BlockHeaderAt) -> bool:
+    """Whether an earlier recovery may have ignored a flush as torn. `after`: the next block that was found.
+
+    A recovery skips one generation and begins with a seal, which has the number of the ignored flush. If that seal is lost, a flush that is not whole
+    counts as missing.
+    """
+    generations = after.header.generation - place.header.generation
+    if generations > 0 and after.header.number <= place.header.number:
+        return True
+    sealed = generations == 2 and after.header.kind == BlockKind.SEAL and after.position == 0
+    return generations > 1 and not sealed and not read_block(file.data, place.header, file.path, place.position).whole
 
 
 @dataclass(slots=True)

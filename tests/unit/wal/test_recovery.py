@@ -296,7 +296,8 @@ def test_a_torn_flush_proves_that_the_one_before_it_was_complete() -> None:
     assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
 
 
-def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lost() -> None:
+@pytest.mark.parametrize("how", ["lost", "lost after another restart", "overwritten by the next flush"])
+def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lost(how: str) -> None:
     fs, store, log = new_store()
     other = store.create_group(OTHER, "other", b"voters")
     append(log, b"first", 1)
@@ -311,12 +312,32 @@ def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lo
     fs.lose_block(path, position + BLOCK_BYTES)  # torn only in the payload of the other group
     store = open_store(fs)
     assert payloads(store.groups[GROUP]) == [b"first", b"kept"] and not store.quarantined
+    with_seal = store._journal.current.path
+    if how == "lost after another restart":
+        fs.crash(Random(1), "none")
+        store = open_store(fs)
     append(store.groups[GROUP], b"third", 3)
     flush(store)
     fs.crash(Random(1), "none")
-    fs.lose_block(store._journal.current.path, 0)
+    if how == "overwritten by the next flush":
+        fs.lose_block(with_seal, 0, BLOCK_BYTES)
+        fs.lose_block(with_seal, BLOCK_BYTES)
+    else:
+        fs.lose_block(with_seal, 0)
     log = open_store(fs).groups[GROUP]
     assert log.quarantined and payloads(log) == [b"first", b"kept"]
+
+
+def test_a_whole_flush_is_kept_when_the_seal_after_it_is_written_to_another_place() -> None:
+    fs, store, log = new_store()
+    append(log, b"acknowledged", 1)
+    flush(store)
+    fs.crash(Random(1), "none")
+    path = open_store(fs)._journal.current.path
+    fs.crash(Random(1), "none")
+    fs.lose_block(path, BLOCK_BYTES, 0)
+    fs.lose_block(path, 0)
+    assert payloads(open_store(fs).groups[GROUP]) == [b"acknowledged"]
 
 
 def test_the_length_in_a_misplaced_header_hides_no_flush() -> None:
