@@ -94,6 +94,7 @@ COMPILED = (
     "broker/protocol/metadata",
     "broker/protocol/primitives",
     "broker/protocol/produce",
+    "broker/network/blocked_by",
     "broker/network/connection",
     "broker/network/deadlines",
     "broker/network/dispatcher",

@@ -19,8 +19,9 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from broker.memory import MemoryAccount, MemoryBudget
+from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
-from broker.network.limits import ConnectionLimits, describe_bad_size
+from broker.network.limits import OTHER_FRAME_BYTES_MAX, ConnectionLimits, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.request import STEADY_KEYS, Request
@@ -38,22 +39,11 @@ SMALL_RESPONSE_BYTES = 64 * 1024
 """Responses up to this size are sent even if the memory budget is used up."""
 _JOIN_BYTES = 32 * 1024
 _PRODUCE_PREFIX = b"\x00\x00"
-OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
-"""Size limit of requests other than Produce. A larger one is refused before it is received."""
 
-# Reasons why no frames are dispatched; a set of flags.
-BLOCKED_EXCLUSIVE = 1  # a request that is not pipelined has no response yet; later ones wait, as in Kafka
-BLOCKED_IN_FLIGHT = 2  # too many requests, or bytes of them, without a response
-BLOCKED_WRITE = 4  # the client does not read its responses
-BLOCKED_PRESSURE = 8  # producers are paused, and the next request is a Produce
-BLOCKED_CLOSING = 16
-BLOCKED_MEMORY = 32  # the memory budget is short, and this connection holds more than its share
-BLOCKED_TURN = 64  # it waits in the queue of `Turns`
 TURN_SHARE_NS = 500_000
 """Time that requests of one connection may take before others go first."""
 AROUND_NS = 20_000
 """Time to receive a request and to send its response. For a cheap one, this is more than the time in its handler."""
-_STOPS_READING = BLOCKED_IN_FLIGHT | BLOCKED_WRITE | BLOCKED_PRESSURE | BLOCKED_CLOSING | BLOCKED_MEMORY
 
 _REPORT_STEP_BYTES = 16 * 1024
 """The memory budget is updated when the memory that a connection holds has changed by this much."""
@@ -100,6 +90,7 @@ class Connection(asyncio.BufferedProtocol):
     - `_waiting`: frames to dispatch, each with the time when it was received; empty unless `blocked`.
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
     - `_unsent_bytes`: bytes written since the socket's write buffer was last empty.
+    - `_passed_bytes`: large requests received and responses written so far. It shows that a client is not stuck.
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
     - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
@@ -116,6 +107,7 @@ class Connection(asyncio.BufferedProtocol):
         "_listener",
         "_out",
         "_out_bytes",
+        "_passed_bytes",
         "_reading",
         "_transport",
         "_turn_scheduled",
@@ -155,7 +147,7 @@ class Connection(asyncio.BufferedProtocol):
         self._waiting_bytes = 0
         self._out: list[Buffer] = []
         self._out_bytes = 0
-        self._unsent_bytes = self._unsplit_ns = 0
+        self._unsent_bytes = self._unsplit_ns = self._passed_bytes = 0
         self.held_bytes = 0
         self._turn_scheduled = False
         self._dispatching = False
@@ -183,7 +175,7 @@ class Connection(asyncio.BufferedProtocol):
             self.local_host, self.local_port = local[0], local[1]
         socket = transport.get_extra_info("socket")
         if not self._listener.register(self, socket.fileno() if socket is not None else -1):
-            self.blocked |= BLOCKED_CLOSING
+            self.blocked |= blocked_by.CLOSING
             self._transport.abort()  # type: ignore[union-attr]
             return
         if self._transport is not None:
@@ -223,11 +215,13 @@ class Connection(asyncio.BufferedProtocol):
         transport = self._transport
         unread = transport.get_write_buffer_size() if transport is not None else 0
         ready_bytes, filled = (self._frame.ready_bytes, self._frame.filled) if self._frame is not None else (0, 0)
-        return (self._unsent_bytes if unread else 0) + ready_bytes, filled - unread
+        if self.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT):
+            ready_bytes = 0  # the client cannot send the rest
+        return (self._unsent_bytes if unread else 0) + ready_bytes, self._passed_bytes + filled - unread
 
     def abort(self, reason: str) -> None:
         """Close at once and drop unsent responses."""
-        self.blocked |= BLOCKED_CLOSING
+        self.blocked |= blocked_by.CLOSING
         self._listener.stats.connections_closed_slow += 1
         self._listener.warn(f"connection from {self.peer} closed: {reason}")
         if self._transport is not None:
@@ -235,7 +229,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def close(self) -> None:
         """Close after sending the finished responses; drop the other requests. `sweep` aborts the connection if the client does not read."""
-        self.blocked |= BLOCKED_CLOSING
+        self.blocked |= blocked_by.CLOSING
         self._deadlines.closing = True
         if self._transport is not None:
             self._flush()
@@ -243,7 +237,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def stop_reading(self) -> None:
         """Graceful stop: accept no further requests, respond to those in flight."""
-        self.blocked |= BLOCKED_CLOSING
+        self.blocked |= blocked_by.CLOSING
         self._waiting.clear()
         self._waiting_bytes = 0
         self._update_reading()
@@ -262,7 +256,7 @@ class Connection(asyncio.BufferedProtocol):
         return self._listener.receive_view if frame is None else frame.buffer[frame.filled : frame.ready_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self.blocked & BLOCKED_CLOSING:
+        if self.blocked & blocked_by.CLOSING:
             return
         self._listener.stats.bytes_in += nbytes
         self._deadlines.active = True
@@ -296,13 +290,14 @@ class Connection(asyncio.BufferedProtocol):
         self._frame = None
         self._deadlines.partial_since_ms = -1
         self._largest_frame = max(self._largest_frame, frame.length)
+        self._passed_bytes += frame.length
         buffer = frame.buffer
         self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
 
     def _grow_frame(self, frame: PartialFrame) -> None:
         """Accept more data of a frame. Without room in the memory budget, reading pauses until there is some."""
         if frame.step_bytes() > self._listener.budget.free_bytes:
-            self.blocked |= BLOCKED_MEMORY  # until `update_memory` finds room
+            self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
         try:
             frame.grow()
@@ -338,10 +333,10 @@ class Connection(asyncio.BufferedProtocol):
                 return
             # Produce keeps the buffer and writes into it. For all others `bytes` are faster to decode.
             self._received(memoryview(bytearray(view[start:stop])) if view[start] | view[start + 1] == 0 else bytes(view[start:stop]))
-            if self.blocked & BLOCKED_CLOSING:
+            if self.blocked & blocked_by.CLOSING:
                 return
             position = stop
-            if self.blocked & BLOCKED_TURN and position < end:
+            if self.blocked & blocked_by.TURN and position < end:
                 self._unsplit_ns = time.perf_counter_ns()  # hundreds of connections may have hundreds of small requests each
                 break
         self._head = bytes(view[position:end])
@@ -352,7 +347,7 @@ class Connection(asyncio.BufferedProtocol):
         if frame[:2] == _PRODUCE_PREFIX:
             self.produces = True
             if self._listener.pressure.paused:
-                self.blocked |= BLOCKED_PRESSURE
+                self.blocked |= blocked_by.PRESSURE
         elif not self.blocked and (self.steady.turns.full or self.administrative.turns.full):
             self._wait_if_full(frame)
         if self.blocked:
@@ -370,7 +365,7 @@ class Connection(asyncio.BufferedProtocol):
         self._listener.stats.requests_in_flight += 1
         limits = self._listener.limits
         if self.in_flight_bytes > limits.in_flight_bytes or len(self.slots) >= limits.in_flight_requests:
-            self.blocked |= BLOCKED_IN_FLIGHT
+            self.blocked |= blocked_by.IN_FLIGHT
 
     def completed(self, request: Request) -> None:
         """`request` has ended. Responses that wait for no earlier one go into the next write."""
@@ -403,10 +398,14 @@ class Connection(asyncio.BufferedProtocol):
         blocked = self.blocked
         if blocked:
             limits = self._listener.limits
-            if blocked & BLOCKED_EXCLUSIVE and request.exclusive:
-                blocked &= ~BLOCKED_EXCLUSIVE
-            if blocked & BLOCKED_IN_FLIGHT and self.in_flight_bytes <= limits.in_flight_bytes // 2 and len(slots) <= limits.in_flight_requests // 2:
-                blocked &= ~BLOCKED_IN_FLIGHT
+            if blocked & blocked_by.EXCLUSIVE and request.exclusive:
+                blocked &= ~blocked_by.EXCLUSIVE
+            if (
+                blocked & blocked_by.IN_FLIGHT
+                and self.in_flight_bytes <= limits.in_flight_bytes // 2
+                and len(slots) <= limits.in_flight_requests // 2
+            ):
+                blocked &= ~blocked_by.IN_FLIGHT
             self.blocked = blocked
         if not self._dispatching:
             self._schedule_turn()
@@ -414,7 +413,7 @@ class Connection(asyncio.BufferedProtocol):
     def resume(self, request: Request) -> None:
         """Dispatch the frames behind `request`, although it has no response yet."""
         request.exclusive = False
-        self.blocked &= ~BLOCKED_EXCLUSIVE
+        self.blocked &= ~blocked_by.EXCLUSIVE
         self._schedule_turn()
 
     def used(self, elapsed_ns: int, now_ns: int, administrative: bool) -> None:
@@ -437,12 +436,12 @@ class Connection(asyncio.BufferedProtocol):
 
     def _end_turn(self, share: Share) -> None:
         """Handle further requests when this connection is the next in the queue of `share`."""
-        if not self.blocked & BLOCKED_TURN:
-            self.blocked |= BLOCKED_TURN
+        if not self.blocked & blocked_by.TURN:
+            self.blocked |= blocked_by.TURN
             share.turns.wait(share, self._take_turn)
 
     def _take_turn(self) -> None:
-        self.blocked &= ~BLOCKED_TURN
+        self.blocked &= ~blocked_by.TURN
         self._turn()
 
     def _schedule_turn(self) -> None:
@@ -474,7 +473,7 @@ class Connection(asyncio.BufferedProtocol):
                 if waiting[0][0][:2] != _PRODUCE_PREFIX:
                     self._wait_if_full(waiting[0][0])
                 elif self._listener.pressure.paused:
-                    self.blocked |= BLOCKED_PRESSURE
+                    self.blocked |= blocked_by.PRESSURE
                 if self.blocked:
                     break
                 frame, self.received_ns = waiting.popleft()
@@ -488,9 +487,9 @@ class Connection(asyncio.BufferedProtocol):
             if self._out:
                 self._flush()
         held = self._memory_bytes()
-        if self.blocked & BLOCKED_MEMORY or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
+        if self.blocked & blocked_by.MEMORY or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
             self.update_memory()
-        if self._frame is not None and self._frame.filled == self._frame.ready_bytes and not self.blocked & BLOCKED_MEMORY:
+        if self._frame is not None and self._frame.filled == self._frame.ready_bytes and not self.blocked & blocked_by.MEMORY:
             self._grow_frame(self._frame)
         self._update_reading()
 
@@ -502,6 +501,7 @@ class Connection(asyncio.BufferedProtocol):
         self._out = []
         self._out_bytes = 0
         self._unsent_bytes += size
+        self._passed_bytes += size
         self._listener.stats.bytes_out += size
         if len(out) == 1:
             transport.write(out[0])
@@ -540,37 +540,37 @@ class Connection(asyncio.BufferedProtocol):
         else:
             stop = listener.budget.short and held > listener.share_bytes
         if stop:
-            if not self.blocked & BLOCKED_MEMORY:
-                self.blocked |= BLOCKED_MEMORY
+            if not self.blocked & blocked_by.MEMORY:
+                self.blocked |= blocked_by.MEMORY
                 self._update_reading()
-        elif self.blocked & BLOCKED_MEMORY:
-            self.blocked &= ~BLOCKED_MEMORY
+        elif self.blocked & blocked_by.MEMORY:
+            self.blocked &= ~blocked_by.MEMORY
             self._schedule_turn()
 
     def pause_writing(self) -> None:
-        self.blocked |= BLOCKED_WRITE
+        self.blocked |= blocked_by.WRITE
         self._update_reading()
 
     def resume_writing(self) -> None:
-        self.blocked &= ~BLOCKED_WRITE
+        self.blocked &= ~blocked_by.WRITE
         self._schedule_turn()
 
     def pressure_changed(self, paused: bool) -> None:
         """The node pauses or resumes its producers."""
         if paused:
             if self.produces:
-                self.blocked |= BLOCKED_PRESSURE
+                self.blocked |= blocked_by.PRESSURE
                 self._update_reading()
-        elif self.blocked & BLOCKED_PRESSURE:
-            self.blocked &= ~BLOCKED_PRESSURE
+        elif self.blocked & blocked_by.PRESSURE:
+            self.blocked &= ~blocked_by.PRESSURE
             self._schedule_turn()
 
     def _update_reading(self) -> None:
         transport = self._transport
         if transport is None:
             return
-        wanted = not (self.blocked & _STOPS_READING or self._unsplit_ns) and self._waiting_bytes < self._listener.limits.waiting_bytes
-        if self.produces and (self._waiting or self.blocked & BLOCKED_EXCLUSIVE):
+        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self._waiting_bytes < self._listener.limits.waiting_bytes
+        if self.produces and (self._waiting or self.blocked & blocked_by.EXCLUSIVE):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
         if wanted == self._reading:
             return
@@ -587,7 +587,7 @@ class Connection(asyncio.BufferedProtocol):
         if deadlines.closing:
             if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()
-        elif self.blocked & BLOCKED_EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
+        elif self.blocked & blocked_by.EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
             self.close()  # a large request would go on for minutes
         elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
             listener.stats.connections_closed_slow += 1

@@ -18,7 +18,8 @@ from functools import partial
 from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
-from broker.network.connection import BLOCKED_EXCLUSIVE, Connection
+from broker.network import blocked_by
+from broker.network.connection import Connection
 from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY, Request, Route
 from broker.network.stats import NetworkStats
 from broker.network.steps import measured
@@ -97,7 +98,7 @@ class Dispatcher:
         now_ns = self._now_ns()
         elapsed_ns = now_ns - request.started_ns
         if request.exclusive and not request.done:
-            connection.blocked |= BLOCKED_EXCLUSIVE
+            connection.blocked |= blocked_by.EXCLUSIVE
         stats = route.stats
         stats.loop_ns += elapsed_ns
         if elapsed_ns > stats.loop_ns_max:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
+"""Size limit of requests other than Produce. A larger one is refused before it is received."""
+
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:

@@ -22,7 +22,7 @@ from broker.node.tracing import Tracing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
-from broker.partition.read_cache import ReadCache
+from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
 from broker.records.expansion import ExpansionLimit
 from broker.replicas.agreement import METHOD_COMPACTED, Agreement
 from broker.replicas.attention import Attention
@@ -33,7 +33,7 @@ from broker.replicas.ends import PartitionEnds
 from broker.replicas.expiry import ProducerSweep
 from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
 from broker.replicas.group_views import alive_nodes
-from broker.replicas.housekeeping import Housekeeping, LagWarnings
+from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
 from broker.replicas.memory import MemoryWatch
 from broker.replicas.move_limits import MoveLimits
@@ -64,7 +64,8 @@ class Member:
         self._base = base
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
-        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account("log"), config.raft.max_pending_bytes)
+        pending_bytes_max = base.memory.part(config.raft.max_pending_bytes)
+        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account("log"), pending_bytes_max)
         self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
         self.driver.catching_up.report_memory = base.memory.account("followers").set
         base.failure.stop_first(self.driver.stop)
@@ -82,7 +83,7 @@ class Member:
             disk_full=lambda: store.disk_full,
             pending_bytes_changed=memory.pending_bytes_changed,
             node_id=base.node_id,
-            read_cache=ReadCache(changed=base.memory.account("read cache").add),
+            read_cache=ReadCache(base.memory.part(READ_CACHE_BYTES), base.memory.account("read cache").add),
             observe=self.coordination.observe,
             verify=self.transactions.service.verifier.verify,
             run_on_thread=base.disk.submit_records,
@@ -124,10 +125,15 @@ class Member:
         self.consumer_lag, self.lags, self.tracing = self._observers(base)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id)
-        jobs = (self._watch_groups, self._producer_sweep.run, self._watch_meta, self._full_disk.run, self._repair.run, self._reconcile)
-        optional = (self._delete_old, self._scrub, self._compact)
-        self._housekeeping = Housekeeping(clock, jobs, base.failure.fail, optional, self.replicas.by_id)
+        self._housekeeping = self._periodic_work()
         self._serve_calls(base.links)
+
+    def _periodic_work(self) -> Housekeeping:
+        """The essential jobs change replicas or the members of groups."""
+        essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
+        optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
+        optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact]
+        return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
     def _serve_calls(self, links: Links) -> None:
         """Serve requests of other members."""
@@ -196,10 +202,8 @@ class Member:
             return True
         return self._reassignments.is_settled(group) and self.replicas.is_stable(group, gone)
 
-    def _watch_groups(self, now_ms: int) -> Iterator[None]:
-        yield from self.attention.visit(self._look_at)
-        self.copying.run(now_ms)
-        self._unreachable.run(now_ms)
+    def _watch_groups(self, _now_ms: int) -> Iterator[None]:
+        return self.attention.visit(self._look_at)
 
     def _look_at(self, groups: Sequence[RaftGroup]) -> None:
         self.replicas.sweep_isr(groups)
@@ -224,11 +228,10 @@ class Member:
     def _compact(self, now_ms: int) -> None:
         self.cleaning.run(now_ms, self.replicas.by_id)
 
-    def _reconcile(self, now_ms: int) -> Iterator[None]:
-        yield from self._reassignments.remove_moved()
-        self._throttling.run(now_ms)
-        self._deletions.run()
+    def _agree(self, now_ms: int) -> None:
         self._agreement.run(now_ms, self.replicas.by_id)
+
+    def _reconcile(self, now_ms: int) -> Iterator[None]:
         if self._base.machine.serving:
             yield from self.leadership.reconcile(now_ms)
 
@@ -261,4 +264,5 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
     settings = DriverSettings(
         timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
     )
-    return Driver(own, base.store, world, settings._replace(waited_ms=base.clock.now_ms() - base.started_ms), events)
+    settings = settings._replace(waited_ms=base.clock.now_ms() - base.started_ms, max_catch_up_bytes=base.memory.part(settings.max_catch_up_bytes))
+    return Driver(own, base.store, world, settings, events)

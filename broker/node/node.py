@@ -175,7 +175,7 @@ class Node:
         self._tasks = Housekeeping(base.clock, (runner.run, replacement.run, DeletedTopics(base, self.health).run), base.failure.fail)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
-        base.tasks.spawn(joining.report_level(member), essential=True)
+        base.tasks.spawn(joining.report_level(member))
         self._clients = ClientSide(base, member)
         if self._on_listen is not None:
             self._on_listen(self._clients.dispatcher, self._clients.listener, base.store)

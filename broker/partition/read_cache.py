@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from wal.entry import Entry, GroupId
 
+READ_CACHE_BYTES = 64 << 20
 GROUP_ENTRIES_MAX = 32
 """Each consumer of a partition needs one."""
 ENTRY_OVERHEAD_BYTES = 500
@@ -21,7 +22,7 @@ class ReadCache:
 
     __slots__ = ("_by_group", "_changed", "_order", "max_bytes", "size_bytes")
 
-    def __init__(self, max_bytes: int = 64 * 1024 * 1024, changed: Callable[[int], None] = lambda delta_bytes: None) -> None:
+    def __init__(self, max_bytes: int = READ_CACHE_BYTES, changed: Callable[[int], None] = lambda delta_bytes: None) -> None:
         """`changed(delta_bytes)` is called when the size changes."""
         self._changed = changed
         self.max_bytes = max_bytes

@@ -35,7 +35,7 @@ class Deletions:
         gone = [topic_id for topic_id, deletion in deleting.items() if node in deletion.pending and topic_id not in held]
         if gone:
             self._busy = True
-            self._tasks.spawn(self._confirm(gone), essential=True)
+            self._tasks.spawn(self._confirm(gone))
 
     async def _confirm(self, topic_ids: list[bytes]) -> None:
         try:

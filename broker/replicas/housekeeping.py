@@ -40,7 +40,7 @@ class Housekeeping:
         clock: Clock,
         jobs: Sequence[Job],
         fatal: Callable[[BaseException], None],
-        optional: Sequence[Callable[[int], None]] = (),
+        optional: Sequence[Job] = (),
         replicas: Sized = (),
     ) -> None:
         self._clock = clock
@@ -76,17 +76,17 @@ class Housekeeping:
     def _round(self) -> Iterator[None]:
         for job in self._jobs:
             yield from job(self._clock.now_ms()) or ()
-        now = self._clock.now_ms()
-        for position, optional in enumerate(self._optional):
+        for position, job in enumerate(self._optional):
+            now = self._clock.now_ms()
             if now >= self._resting.get(position, 0):
-                self._try(position, optional, now)
+                yield from self._try(position, job, now)
 
-    def _try(self, position: int, job: Callable[[int], None], now: int) -> None:
+    def _try(self, position: int, job: Job, now: int) -> Iterator[None]:
         def report(error: Exception) -> None:
             raise error  # in a callback of its own, so that the event loop counts and logs it
 
         try:
-            job(now)
+            yield from job(now) or ()
         except WalError:
             raise
         except Exception as error:  # noqa: BLE001 - see `report`

@@ -109,7 +109,7 @@ class Reassignments:
         if not view.changing and not view.learners and view.voters == assigned:
             if partition.original or partition.leaving:
                 self._busy.add(group.group_id)
-                self._tasks.spawn(self._settle(group.group_id, image.topics_by_id[group.group_id[:16]], partition), essential=True)
+                self._tasks.spawn(self._settle(group.group_id, image.topics_by_id[group.group_id[:16]], partition))
             else:
                 self._settled[group.group_id] = now
             return
@@ -160,7 +160,7 @@ class Reassignments:
                 self._tasks.spawn(self._ask_and_delete(group_id, replica, leader), essential=True)
         elif not replicas.store.is_removing(group_id):
             self._busy.add(group_id)
-            self._tasks.spawn(self._confirm(group_id), essential=True)
+            self._tasks.spawn(self._confirm(group_id))
 
     async def _ask_and_delete(self, group_id: GroupId, replica: int, leader: int) -> None:
         try:

@@ -20,7 +20,7 @@ from broker.protocol.api_keys import APIS
 from broker.protocol.message import Message
 from broker.records.builder import build_batch
 from broker.records.reader import Record
-from tests.integration.support import make_topic
+from tests.integration.support import make_topic, wait_known
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -122,6 +122,23 @@ def test_responses_that_the_client_does_not_read(single: ProcessCluster) -> None
         client.close()
     assert resident_peak(node) < before + BUDGET_BYTES + OWN_BYTES
     wait_until("memory to be free", lambda: "memory_short" not in node.get("/health")[1])
+
+
+def test_caches_do_not_use_up_a_small_budget(tmp_path: Path) -> None:
+    """Each fetch leaves the rest of an entry in the read cache."""
+    with ProcessCluster(tmp_path, 1, {"CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES": str(32 * MIB)}) as cluster:
+        node, partitions = cluster.nodes[1], range(24)
+        make_topic(cluster, "events", len(partitions), 1)
+        with Wire(node.kafka, 30.0) as wire:
+            for index in partitions:
+                wire.send(produce_to(("events", index, 2 * records(900_000))), produce.ProduceResponse, 9)
+        node.terminate()  # the entries are in segments then
+        node.start()
+        wait_known(cluster, "events")
+        with Wire(node.kafka, 30.0) as wire:
+            for index in partitions:
+                wait_until(f"records of partition {index}", lambda index=index: wire.fetch("events", 0, index)[1], 20)
+        assert metric(node, 'chronik_memory_used_bytes{for="read cache"}') > 0
 
 
 def test_incomplete_requests(single: ProcessCluster) -> None:

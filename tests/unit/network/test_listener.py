@@ -12,7 +12,7 @@ import uvloop
 
 from broker.handlers.registry import register_all
 from broker.io.clock import LoopClock
-from broker.network.connection import BLOCKED_CLOSING
+from broker.network import blocked_by
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener, ListenError
@@ -242,7 +242,7 @@ async def test_a_client_that_leaves_is_noticed_although_its_connection_is_not_re
         connection.sweep(0, -1)
         return connection.closed
 
-    assert not swept() and not connection.blocked & BLOCKED_CLOSING
+    assert not swept() and not connection.blocked & blocked_by.CLOSING
     wire.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
     wire.writer.close()
     await until(swept)

@@ -218,3 +218,47 @@ def test_a_client_that_does_not_read_cannot_keep_the_budget_short_after_a_peak()
     for _ in range(6):
         server.clock.advance(1_000)
     assert server.stats.connections_closed_slow > 0
+
+
+def short_because_of_the_log() -> tuple[Bounded, Client]:
+    """A client whose share is less than 1 MiB."""
+    server = Bounded(64 * MIB)
+    server.budget.account("log").set(49 * MIB)
+    clients = [server.client() for _ in range(40)]
+    return server, clients[0]
+
+
+def test_a_consumer_that_reads_each_response_is_not_closed() -> None:
+    """At each check the same amount is unread."""
+    server, client = short_because_of_the_log()
+    for _ in range(8):
+        unread_response(server, client, MIB)
+        server.clock.advance(1_000)
+        assert not server.stats.connections_closed_slow
+        client.transport.unread_bytes = 0
+        client.connection.resume_writing()
+        server.clock.turn()
+
+
+def test_a_producer_that_completes_each_request_is_not_closed() -> None:
+    server, client = short_because_of_the_log()
+    data = client.frame(PRODUCE, 1, bytes(MIB))
+    for _ in range(8):
+        send_while_read(client, data[:600_000])
+        server.clock.advance(1_000)
+        assert not server.stats.connections_closed_slow
+        send_while_read(client, data[600_000:])
+        server.requests[-1].reply(b"")
+        server.clock.turn()
+
+
+def test_a_producer_that_is_paused_in_the_middle_of_a_request_is_not_closed() -> None:
+    server, client = short_because_of_the_log()
+    data = client.frame(PRODUCE, 1, bytes(MIB))
+    send_while_read(client, data)
+    server.requests[-1].reply(b"")
+    server.clock.turn()
+    send_while_read(client, data[:600_000])
+    client.connection.pressure_changed(True)
+    server.clock.advance(8_000)
+    assert client.transport.paused and not server.stats.connections_closed_slow

@@ -28,7 +28,7 @@ async def test_deletion_is_confirmed_when_no_replica_is_left_and_retried_until_i
 
     replicas: Any = SimpleNamespace(node=1, held_topics=lambda: held)
     controller: Any = SimpleNamespace(confirm_deletion=confirm)
-    background: Any = SimpleNamespace(spawn=lambda work, essential: tasks.append(asyncio.ensure_future(work)))
+    background: Any = SimpleNamespace(spawn=lambda work: tasks.append(asyncio.ensure_future(work)))
     deletions = Deletions(replicas, controller, lambda: image, background)
     deletions.run()
     assert tasks == [], "a replica is still here, or its deletion is not durable"

@@ -48,6 +48,20 @@ def test_an_unexpected_error_of_an_optional_job_neither_ends_the_node_nor_the_ot
     assert jobs.calls["failing"] == 2
 
 
+def test_an_optional_job_may_also_fail_in_a_later_turn() -> None:
+    def long_job(_now_ms: int) -> Iterator[None]:
+        yield
+        raise KeyError
+
+    clock = ManualClock()
+    calls: list[int] = []
+    fatal: list[BaseException] = []
+    Housekeeping(clock, (), fatal.append, optional=(long_job, calls.append)).start()
+    with pytest.raises(KeyError):
+        clock.advance(1)
+    assert (len(calls), fatal) == (1, [])
+
+
 def test_jobs_run_less_often_with_thousands_of_replicas() -> None:
     clock = ManualClock()
     replicas: list[int] = []

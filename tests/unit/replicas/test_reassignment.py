@@ -42,7 +42,7 @@ class FakeNode:
         )
         self.links = SimpleNamespace(call=self._call)
         self.controller = SimpleNamespace(confirm_removals=self._confirm)
-        self.background = SimpleNamespace(spawn=lambda work, essential: self.tasks.append(asyncio.ensure_future(work)))
+        self.background = SimpleNamespace(spawn=lambda work, essential=False: self.tasks.append(asyncio.ensure_future(work)))
 
     def _remove(self, group: bytes, reason: str) -> None:
         self.removed.append(group)
