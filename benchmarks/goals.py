@@ -85,6 +85,7 @@ def _shown(value: float | None, metric: str) -> str:
 
 
 ONE_KB, HUNDRED, MANY = "produce 1 KB", "produce 100 B", "produce 1 KB, 256 partitions"
+THOUSANDS = "10,000 partitions"
 GOALS: tuple[Rule, ...] = (
     against_theirs("1 KB: rate ≥ 1.5 × Kafka's (aim 2 ×)", ONE_KB, "mb_per_s", 1.5, 2.0),
     against_theirs("1 KB: CPU s/GB ≤ 0.6 × (aim 0.4 ×)", ONE_KB, "cpu_s_per_gb", 0.6, 0.4),
@@ -99,6 +100,11 @@ GOALS: tuple[Rule, ...] = (
     at_most("idle memory ≤ 150 MB a node", "idle, no partitions", "rss_mb", 150.0),
     at_most("idle memory ≤ 150 MB a node, 1,000 partitions", "idle, 1,000 partitions", "rss_mb", 150.0),
     against_theirs("idle CPU with 1,000 partitions ≤ Kafka's", "idle, 1,000 partitions", "cpu_percent_per_node", 1.0),
+    against_theirs("10,000 partitions: created and serving in ≤ its time", THOUSANDS, "serving_s", 1.0),
+    at_most("10,000 partitions: leaders ≤ 5 s after kill -9", THOUSANDS, "node_lost_s", 5.0),
+    at_most("10,000 partitions: serving ≤ 10 s after a restart", THOUSANDS, "all_restarted_s", 10.0),
+    at_most("10,000 partitions: idle CPU ≤ 3 %", THOUSANDS, "cpu_percent_per_node", 3.0),
+    at_most("10,000 partitions: memory ≤ 250 MB a node", THOUSANDS, "rss_mb", 250.0),
     within("256 partitions within 1.5 × of 6: rate", MANY, ONE_KB, "mb_per_s", 1.5),
     within("256 partitions within 1.5 × of 6: CPU s/GB", MANY, ONE_KB, "cpu_s_per_gb", 1.5),
     within("10 GB of log within 10 % of none: CPU per request", "log of 10 GB", "log of 0 GB", "cpu_ms_per_request", 1.1),

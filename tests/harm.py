@@ -55,18 +55,23 @@ def choose(files: FileSystem, paths: Sequence[str], random: Random) -> tuple[str
 
 
 def harm(files: FileSystem, path: str, random: Random, earlier: Earlier) -> str:
-    """Damage the file. Returns how."""
+    """Damage the file, so that it differs from what it was. Returns how."""
     size = files.size(path)
     how = random.choice(("flipped bit", "stale block", "cut short"))
     file = files.open(path, write=True)
+    if how == "stale block":
+        at, old = earlier.get(path, (size, b""))
+        at, old = (at, old) if at < size else (random.randrange(0, size, BLOCK_BYTES), b"")
+        present = file.pread(BLOCK_BYTES, at)
+        stale = [block for block in (old[: len(present)].ljust(len(present), b"\0"), bytes(len(present))) if block != present]
+        if stale:
+            file.pwrite(stale[0], at)
+        else:
+            how = "flipped bit"  # nothing was ever written there
     if how == "flipped bit":
         at = random.randrange(size)
         file.pwrite(bytes([file.pread(1, at)[0] ^ 1 << random.randrange(8)]), at)
-    elif how == "stale block":
-        at, old = earlier.get(path, (0, b""))
-        at = at if at < size else 0
-        file.pwrite(old[: size - at].ljust(min(BLOCK_BYTES, size - at), b"\0"), at)
-    else:
+    elif how == "cut short":
         file.truncate(random.randrange(size))
     file.fdatasync()
     file.close()

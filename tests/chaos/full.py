@@ -1,7 +1,7 @@
 """`python -m tests.chaos.full --seconds 60`: disks that fill under load and are freed later: first that of one node, then all three.
 
 Meanwhile reads and consumer groups must go on, and producers get an error that they retry. With one full disk the other nodes take over its
-partitions. Prints how long writing takes to resume. Afterwards every record is checked, and no file may be left over. Uses small real disks; without
+partitions. Writing must resume within 5 s. Afterwards every record is checked, and no file may be left over. Uses small real disks; without
 root or loop devices, the nodes only believe that their disks are full (`wal.faults`).
 """
 
@@ -31,6 +31,7 @@ RESERVE_MIB = 96
 LEFT_MIB = 1
 """What the node may still write before its disk is full."""
 ONE_DISK_SECONDS_MAX = 60
+RESUMED_SECONDS_MAX = 5.0
 PROBE = "probe"
 
 
@@ -125,6 +126,8 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
     freed = time.monotonic()
     load.wait_written(freed)
     resumed_s = time.monotonic() - freed
+    if resumed_s > RESUMED_SECONDS_MAX:
+        found.append(f"writing resumed only {resumed_s:.1f} s after there was room")
     wait_healthy(cluster)
     print(
         f"disks {[node.node for node in victims]} were full for {seconds:.0f} s, {before} records acknowledged by then; "

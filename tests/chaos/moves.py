@@ -1,8 +1,9 @@
-"""`python -m tests.chaos.moves --rounds 200`: restarts and moves on a real cluster of four nodes under load, then a check of every record.
+"""`python -m tests.chaos.moves --rounds 200`: restarts and moves on a real cluster of four or five nodes under load, then a check of every record.
 
-Each round has a random event: a topic is deleted and recreated under the same name, partitions move to other nodes and back, nodes are
-killed, paused, or all killed at once and restarted, a disk is lost and replaced. Every acknowledged record must exist
-at the end; no node may have a replica that the metadata does not assign to it; every partition needs a leader; all nodes must have the same metadata.
+Each round has a random event: a topic is deleted and recreated under the same name, partitions move to other nodes and back, nodes are killed,
+paused, or all killed at once and restarted, a disk is lost and replaced, a broker is added or removed. Meanwhile the clients of
+`tests.chaos.small_logs` never pause, and their partitions move, too. Every acknowledged record must exist at its offset; no node may have a replica
+that the metadata does not assign to it; every partition needs a leader; all nodes must have the same metadata.
 The seed determines all events, but not the timing.
 """
 
@@ -26,18 +27,22 @@ from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 
 from broker.metadata.operations import UnregisterBroker
-from tests.integration.support import QUIET, consume
+from tests.chaos import small_logs
+from tests.chaos.small_logs import PARTITIONS, Load, read_partition
+from tests.integration.support import QUIET
 from tests.integration.test_membership import leader_of_metadata, submit
-from tests.processes import ProcessCluster, wait_until
+from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
 from wal.entry import META_TOPIC
 
 NODES = 4
 TOPICS = ("moved", "remade", "both")
 SCRATCH = "scratch"
-PARTITIONS = 2
+MOVED = ("moved", "both", *small_logs.TOPICS)
 RECORDS = 20
+LOAD_RATE = 25
 SCRATCH_RECORDS, SCRATCH_BYTES = 400, 100 << 10
 """Bytes written every few rounds: more than one journal file, so that nodes restart from checkpoints of different ages."""
+SCRATCH_KEPT_BYTES = 20 << 20
 SETTLE_S = 90.0
 
 
@@ -47,10 +52,10 @@ def replicas_of(node: int, partitions: list[dict[str, Any]]) -> int:
 
 
 class Ledger:
-    """Acknowledged records by topic and partition. A recreated topic starts empty."""
+    """Acknowledged records by topic and partition, as (offset, value). A recreated topic starts empty."""
 
     def __init__(self, bootstrap: str) -> None:
-        self.acknowledged: dict[str, dict[int, list[bytes]]] = {}
+        self.acknowledged: dict[str, dict[int, list[tuple[int, bytes]]]] = {}
         self.refused: list[str] = []
         self._number = 0
         self._bootstrap = bootstrap
@@ -70,7 +75,7 @@ class Ledger:
 
         def delivered(error: KafkaError | None, message: Any) -> None:
             if error is None:
-                places[message.partition()].append(message.value())
+                places[message.partition()].append((message.offset(), message.value()))
             else:
                 self.refused.append(f"{topic}-{message.partition()}: a record was not acknowledged: {error}")
 
@@ -96,6 +101,8 @@ class Rounds:
         self.cluster = cluster
         self.random = Random(seed)
         self.ledger = Ledger(cluster.bootstrap)
+        self.load = Load(cluster.bootstrap, LOAD_RATE)
+        self.newest = NODES
         self.admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
         self.kinds: dict[str, Callable[[], None]] = {
             "remake": self.remake,
@@ -105,6 +112,7 @@ class Rounds:
             "kill all": self.kill_all,
             "freeze": self.freeze,
             "replace disk": self.replace_disk,
+            "add or remove a broker": lambda: self.add_broker() if len(cluster.nodes) == NODES else self.remove_broker(),
         }
 
     def create(self, topic: str) -> None:
@@ -132,11 +140,11 @@ class Rounds:
         self.kill()
 
     def move(self) -> None:
-        topic = self.random.choice((TOPICS[0], TOPICS[2]))
-        target = self.random.sample(range(1, NODES + 1), 3)
+        topics = self.random.sample(MOVED, 2)
+        target = self.random.sample(sorted(self.cluster.nodes), 3)
         client = KafkaAdminClient(bootstrap_servers=self.cluster.bootstrap.split(","))
         try:
-            client.alter_partition_reassignments({TopicPartition(topic, partition): target for partition in range(PARTITIONS)})
+            client.alter_partition_reassignments({TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)})
         finally:
             client.close()
 
@@ -156,7 +164,7 @@ class Rounds:
         self.start_again()
 
     def freeze(self) -> None:
-        node = self.cluster.nodes[self.random.randrange(1, NODES + 1)]
+        node = self.cluster.nodes[self.random.choice(sorted(self.cluster.nodes))]
         node.send(signal.SIGSTOP)
         self.ledger.produce(self.random.choice(TOPICS))
         node.send(signal.SIGCONT)
@@ -176,6 +184,25 @@ class Rounds:
         wait_until(f"broker {number} to be removed", removed, 30)
         shutil.rmtree(lost.directory / "data")
         self.start_again()
+
+    def add_broker(self) -> None:
+        """Start a node with a new id, and move partitions."""
+        self.newest += 1
+        first = self.cluster.nodes[1]
+        kafka, raft, admin = free_ports(3)
+        directory = first.directory.with_name(f"node-{self.newest}")
+        self.cluster.nodes[self.newest] = NodeProcess(self.newest, directory, (kafka, raft, admin), first.seeds, first.environment)
+        self.start_again()
+        self.move()
+
+    def remove_broker(self) -> None:
+        """Decommission the broker that was added. It ends by itself."""
+        leaving = self.cluster.nodes[self.newest]
+        wait_until("the decommission to begin", lambda: self.cluster.nodes[1].post("/admin/cluster/decommission", node_id=leaving.node)[0] == 202)
+        wait_until(f"node {leaving.node} to end", lambda: not leaving.running, SETTLE_S)
+        assert "was removed from the cluster" in leaving.log_tail() and not self.cluster.surprises(), self.cluster.log_tails()
+        del self.cluster.nodes[leaving.node]
+        shutil.rmtree(leaving.directory)
 
     def start_again(self) -> None:
         for node in self.cluster.nodes.values():
@@ -216,52 +243,54 @@ class Rounds:
     def check_records(self) -> list[str]:
         lost = []
         for topic, places in self.ledger.acknowledged.items():
-            for partition, values in places.items():
-                wanted = set(values)
-                if missing := wanted - self._read(topic, partition, wanted):
+            for partition, wanted in places.items():
+                found = {(offset, value) for offset, _, value in read_partition(self.cluster.bootstrap, topic, partition)}
+                if missing := set(wanted) - found:
                     lost.append(f"{topic}-{partition}: {len(missing)} of {len(wanted)} acknowledged records are gone, the first is {min(missing)!r}")
         return lost
-
-    def _read(self, topic: str, partition: int, wanted: set[bytes]) -> set[bytes]:
-        found: set[bytes] = set()
-        end = time.monotonic() + 30
-        while not wanted <= found and time.monotonic() < end:
-            found = set(consume(self.cluster, topic, max(len(wanted), len(found) + 1), partition, 5.0))
-        return found
 
     def run(self, rounds: int, kinds: tuple[str, ...]) -> int:
         for topic in TOPICS:
             self.create(topic)
-        self.admin.create_topics([NewTopic(SCRATCH, NODES, 3)])[SCRATCH].result(30)
-        for number in range(rounds):
-            kind = self.random.choice(kinds) if number >= len(kinds) else kinds[number]
-            started = time.monotonic()
-            for topic in TOPICS:
-                self.ledger.produce(topic)
-            if number % 3 == 0:
-                self.ledger.fill_journals()
-            self.kinds[kind]()
-            self.wait_settled()
-            problems = self.check_records() + self.ledger.refused[:10] + self.cluster.surprises()
-            print(f"round {number}: {kind}, {self.ledger.count()} records kept, {time.monotonic() - started:.1f} s", flush=True)
-            if problems:
-                print("\n".join(problems))
-                print(self.cluster.log_tails(80))
-                return 1
-        return 0
+        self.admin.create_topics(
+            [NewTopic(SCRATCH, NODES, 3, config={"retention.bytes": str(SCRATCH_KEPT_BYTES), "segment.bytes": str(SCRATCH_KEPT_BYTES)})]
+        )[SCRATCH].result(30)
+        self.load.start()
+        try:
+            problems = next(filter(None, (self.one_round(number, kinds) for number in range(rounds))), [])
+        finally:
+            self.load.end()
+        problems = problems or self.load.check(cleaned=False)
+        print(*problems[:20], *([self.cluster.log_tails(80)] if problems else []), sep="\n")
+        print(f"{self.load.acknowledged} records of the load acknowledged, {len(problems)} anomalies")
+        return int(bool(problems))
+
+    def one_round(self, number: int, kinds: tuple[str, ...]) -> list[str]:
+        """Returns all problems. The first rounds have each kind once."""
+        kind = self.random.choice(kinds) if number >= len(kinds) else kinds[number]
+        started = time.monotonic()
+        for topic in TOPICS:
+            self.ledger.produce(topic)
+        if number % 3 == 0:
+            self.ledger.fill_journals()
+        self.kinds[kind]()
+        self.wait_settled()
+        self.load.wait_written(time.monotonic())
+        problems = self.check_records() + self.ledger.refused + self.load.problems + self.cluster.surprises()
+        print(f"round {number}: {kind}, {self.ledger.count()} records kept, {time.monotonic() - started:.1f} s", flush=True)
+        return problems
 
 
-KINDS = ("remake", "move", "kill", "kill while moving", "kill all", "freeze", "replace disk")
+KINDS = ("remake", "move", "kill", "kill while moving", "kill all", "freeze", "replace disk", "add or remove a broker")
 
 
 def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...] = KINDS) -> int:
-    environment = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2"}
-    with ProcessCluster(directory, NODES, environment) as cluster:
+    with ProcessCluster(directory, NODES, small_logs.SETTINGS) as cluster:
         return Rounds(cluster, seed).run(rounds, kinds)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Restarts and moves on a real cluster of four nodes.")
+    parser = argparse.ArgumentParser(description="Restarts and moves on a real cluster of four or five nodes.")
     parser.add_argument("--rounds", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--kind", action="append", choices=KINDS, help="only this kind of round; may be repeated")

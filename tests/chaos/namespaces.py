@@ -1,4 +1,4 @@
-"""A small real network for tests, whose connections can be cut or slowed down in each direction. Needs root and network namespaces of Linux.
+"""A small real network for tests, whose connections can be cut or slowed down in each direction. Needs network namespaces of Linux.
 
 Each member has an address in a namespace of its own. A router connects them, and silently drops what `cut` names, as a broken switch does. This
 process is member 0: call `enter` first. All namespaces vanish with the processes in them.
@@ -17,20 +17,18 @@ CLIENT = 0
 DELAY_MS = 150
 _ENTERED = "CHRONIK_TEST_NAMESPACE"
 _ROUTER = "router"
-_NAMES = "/run/netns"
-"""Where `ip` keeps the names of namespaces."""
+_UNSHARE = ("unshare", *(("--user", "--map-root-user") if os.geteuid() else ()), "--net", "--mount")
+"""Without root, the process is root only in a user namespace of its own."""
 
 
 def why_unusable() -> str:
     """Why this machine cannot make such networks, "" if it can."""
-    if os.geteuid():
-        return "needs root, to create network namespaces"
     missing = [program for program in ("ip", "unshare", "mount") if shutil.which(program) is None]
     if missing:
         return f"needs {', '.join(missing)}"
-    if not os.path.exists("/dev/net/tun"):
+    if not os.access("/dev/net/tun", os.W_OK):
         return "needs /dev/net/tun"
-    tried = subprocess.run(("unshare", "--net", "--mount", "ip", "link", "add", "type", "veth"), capture_output=True, text=True, check=False)
+    tried = subprocess.run((*_UNSHARE, "ip", "link", "add", "type", "veth"), capture_output=True, text=True, check=False)
     return f"cannot create network namespaces: {tried.stderr.strip()}" if tried.returncode else ""
 
 
@@ -38,9 +36,8 @@ def enter(module: str, arguments: Sequence[str]) -> None:
     """Run `python -m module arguments` again in a network namespace of its own. Returns if this process is there already."""
     if _ENTERED in os.environ:
         return
-    os.makedirs(_NAMES, exist_ok=True)
-    private_names = f'mount -t tmpfs names {_NAMES} && exec "$@"'
-    command = ("unshare", "--net", "--mount", "sh", "-c", private_names, "sh", sys.executable, "-m", module, *arguments)
+    private_names = 'mount -t tmpfs names /run && exec "$@"'  # `ip` keeps the names of namespaces there
+    command = (*_UNSHARE, "sh", "-c", private_names, "sh", sys.executable, "-m", module, *arguments)
     os.execvpe(command[0], command, {**os.environ, _ENTERED: "1"})
 
 

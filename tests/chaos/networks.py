@@ -1,7 +1,7 @@
 """`python -m tests.chaos.networks --rounds 32`: the network of three real nodes is cut or slowed down under load, in every way of `directions`.
 
 Each round cuts off the leader of a partition, heals the network, and waits until the cluster is healthy by itself. Reports how long a leader without
-a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked. Needs root.
+a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked.
 """
 
 from __future__ import annotations

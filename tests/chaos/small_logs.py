@@ -174,20 +174,20 @@ class Load:
 
     # -- check ----------------------------------------------------------------------------------------------------
 
-    def check(self) -> list[str]:
-        """Read all partitions with a new consumer, after `end`. Returns all anomalies."""
+    def check(self, cleaned: bool = True) -> list[str]:
+        """Read all partitions with a new consumer, after `end`. Returns all anomalies. `cleaned`: records must have been deleted and compacted."""
         found = list(self.problems)
         for (topic, partition), history in self.histories.items():
             history.final = [(offset, name_of(value or b"", topic)) for offset, _, value in read_partition(self.bootstrap, topic, partition)]
             if topic == DELETED and history.final:
                 history.start = history.final[0][0]
-                if not history.start:
+                if cleaned and not history.start:
                     found.append(f"{topic}-{partition}: nothing was deleted")
             found += [f"{topic}-{partition}: {text}" for text in check(history)]
         for partition, updates in enumerate(self.updates):
             read = read_partition(self.bootstrap, COMPACTED, partition)
             final = [(offset, key or b"", name_of(value, COMPACTED) if value is not None else None) for offset, key, value in read]
-            if len(final) == final[-1][0] + 1:
+            if cleaned and len(final) == final[-1][0] + 1:
                 found.append(f"{COMPACTED}-{partition}: nothing was compacted")
             found += [f"{COMPACTED}-{partition}: {text}" for text in check_compacted(updates, final)]
         return found + self._check_committed()
@@ -209,7 +209,7 @@ def read_partition(bootstrap: str, topic: str, partition: int, seconds: float = 
     try:
         end = _end_of(consumer, TopicPartition(topic, partition))
         while time.monotonic() < deadline:
-            for message in consumer.consume(5000, 1.0):
+            for message in consumer.consume(5000, 0.1):
                 if message.error() is None:
                     found.append((message.offset(), message.key(), message.value()))
                     if message.offset() + 1 >= end:

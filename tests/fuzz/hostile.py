@@ -36,6 +36,7 @@ OWN_BYTES = 100 * MIB
 GROWTH_BYTES_MAX = 228 * MIB
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
+LATENCY_FACTOR_MAX = 3.0
 QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
 ENVIRONMENT = {
@@ -172,9 +173,15 @@ def hostile(
     for node in nodes:
         if node.running:
             print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
-    print(f"  honest p99: {1000 * honest.p99(quiet, start):.1f} ms before, {1000 * honest.p99(start, end):.1f} ms meanwhile")
+    before_s, meanwhile_s = honest.p99(quiet, start), honest.p99(start, end)
+    print(f"  honest p99: {1000 * before_s:.1f} ms before, {1000 * meanwhile_s:.1f} ms meanwhile")
     print(f"  a new honest client waited for {honest.slowest_start_s:.1f} s at most")
-    return [*watch.findings(attack), *honest.findings()]
+    found = [*watch.findings(attack), *honest.findings()]
+    if attack.sent < requests and end - start < seconds:
+        found.append(f"only {attack.sent} of {requests} requests were sent")
+    if measures_latency and meanwhile_s > LATENCY_FACTOR_MAX * before_s:
+        found.append(f"the honest client's p99 was {meanwhile_s / before_s:.1f} times its quiet value")
+    return found
 
 
 def attack_on(cluster: ProcessCluster, seed: int, first: int = 0) -> Attack:

@@ -17,7 +17,7 @@ from broker.protocol.api_keys import APIS
 from broker.protocol.generator import kafka_json
 from broker.protocol.generator.schema import FieldLayout, MessageSchema, StructLayout, layout_of, snake
 from broker.protocol.message import Message
-from tests.fuzz.values import BITS, Context, Known, scalar
+from tests.fuzz.values import BITS, STRINGS, Context, Known, scalar
 
 CLIENT_ID: Final = b"fuzz"
 SERVED: Final[dict[int, tuple[int, int]]] = {module.KEY: module.VERSIONS for module in HANDLERS}
@@ -49,11 +49,12 @@ class Typed:
 
     message: Message
     version: int
+    client_id: bytes = CLIENT_ID
 
     def frame(self, correlation_id: int) -> bytes:
         """The complete frame, with its length."""
         key = self.message.api_key
-        head = struct.pack(">hhih", key, self.version, correlation_id, len(CLIENT_ID)) + CLIENT_ID
+        head = struct.pack(">hhih", key, self.version, correlation_id, len(self.client_id)) + self.client_id
         body = head + (b"\0" if self.version >= APIS[key].first_flexible_version else b"") + self.message.encode(self.version)
         return struct.pack(">i", len(body)) + body
 
@@ -68,7 +69,7 @@ def typed(rng: Random, known: Known, key: int, wildness: float) -> Typed:
     context = Context(key, rng, known, wildness)
     message = _struct(context, schemas()[key].name, layout(key, version))
     harmless(message, rng)
-    return Typed(message, version)
+    return Typed(message, version, rng.choice(STRINGS).encode() if rng.random() < wildness / 10 else CLIENT_ID)
 
 
 def _struct(context: Context, message: str, of: StructLayout) -> Any:

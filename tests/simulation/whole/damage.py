@@ -1,8 +1,8 @@
 """`python -m tests.simulation.whole.damage --damages 1000`: damaged files on one of three complete nodes.
 
 Each time a random file of that node gets a flipped bit, a block with old content, or loses its end: while the node is down, or, if it is a segment,
-while it runs. The node must notice before it votes or serves, and the cluster must become whole by itself. Then every acknowledged record is read.
-The seed decides everything. Only one node of a run is damaged, because damage to old records may be found much later.
+while it runs. The node must notice before it votes or serves, and the cluster must become whole by itself. Then that node leads all partitions,
+and every acknowledged record is read from it. At the end no damage may be left in its logs. The seed decides everything.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from tests.harm import SEGMENT, Earlier, choose, harm, remember
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, TOPICS, WholeCluster
+from wal.contents import Place, Span, read_contents
 from wal.entry import META_GROUP
 from wal.errors import DamageError
 from wal.settings import BLOCK_BYTES
@@ -49,6 +50,10 @@ class Damaged(WholeCluster):
                 self._damage(earlier)
                 self._heal()
                 self._check_copies()
+                self._lead_all()
+                self.check_records()
+                self._heal()
+            self._check_logs()
 
     def run_without_metadata(self) -> None:
         """The metadata of node 1 is damaged while node 3 is away, so nobody can replace it. The partitions need node 1 then. Raises Broken."""
@@ -113,6 +118,31 @@ class Damaged(WholeCluster):
                 producer.paused = False
                 if producer.idle:
                     producer.next_batch()
+
+    def _lead_all(self) -> None:
+        """Transfer all partitions to the damaged node."""
+        groups = sorted({producer.group for producers in self.topics.values() for producer in producers})
+
+        def leads() -> bool:
+            if self.why_not_settled():  # a transfer would delay the repair
+                return False
+            for process in self.nodes.values():
+                for group in filter(None, map(process.groups.get, groups)):
+                    if group.serving and process is not self.damaged:
+                        process.clock.run(partial(group.transfer_leadership, self.damaged.id))
+            return all(group in self.damaged.groups and self.damaged.groups[group].serving for group in groups)
+
+        self._wait("the damaged node leads", leads)
+
+    def _check_logs(self) -> None:
+        """Raise Broken if damage stays in a partition of the damaged node. Records that are still in memory leave it to the background checks."""
+        files = self.damaged.files
+
+        def whole() -> bool:
+            logs = [contents for name in TOPICS for contents in read_contents(files, Place("data", name))]
+            return len(logs) == len(TOPICS) and all(row.checksum == "ok" for contents in logs for row in contents.rows(files, Span()))
+
+        self._wait("no damage is left", whole)
 
     def _check_copies(self) -> None:
         """Raise Broken if a file that is kept twice was not repaired: the next damage would be fatal."""

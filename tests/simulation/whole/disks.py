@@ -5,7 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
+from tests.harm import choose, harm, kind_of
 from tests.simulation.scheduler import SECOND_US
+from wal.entry import META_GROUP
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster
@@ -21,15 +23,18 @@ class DiskFaults:
         self.active = True
 
     def start(self) -> None:
-        self.cluster.victim = self.random.choice((0, self.random.choice(list(self.cluster.nodes))))
+        self.cluster.victim = self.random.choice([0, *self.cluster.nodes])
         self.cluster.scheduler.at(4 * SECOND_US, self._next)
 
     def _next(self) -> None:
         if not self.active:
             return
-        process = self.random.choice(list(self.cluster.nodes.values()))
+        nodes = self.cluster.nodes
+        process = self.random.choice([*nodes.values(), *(2 * [nodes[self.cluster.victim]] if self.cluster.victim else [])])
         if process.serving:
-            kinds = [self.full, self.no_descriptors, self.read_errors] + 3 * [self.flip_bit] * (process.id == self.cluster.victim)
+            kinds = [self.full, self.no_descriptors, self.read_errors] + 3 * [self.flip_bit, self.damage_while_down] * (
+                process.id == self.cluster.victim
+            )
             kind = self.random.choice(kinds)
             self.cluster.counts[f"disk_{kind.__name__}"] += 1
             kind(process)
@@ -52,6 +57,17 @@ class DiskFaults:
         if paths:
             path = self.random.choice(paths)
             process.files.flip_bit(path, self.random.randrange(max(1, process.files.size(path))))
+
+    def damage_while_down(self, process: Process) -> None:
+        """In the journal or a checkpoint, which the next start reads. With two voters of `__meta`, nobody could replace a damaged one."""
+        meta = process.groups[META_GROUP]
+        if len(meta.core.membership.voters) < 3 or meta.changing_membership:
+            return
+        process.crash("random")
+        process.mend_disk()
+        paths = [path for path in process.files.paths() if kind_of(path) in ("journal", "checkpoint")]
+        harm(process.files, choose(process.files, paths, self.random)[1], self.random, {})
+        self.cluster.scheduler.at(self.random.randrange(10_000, 2 * SECOND_US), process.start)
 
     def heal(self) -> None:
         self.active = False

@@ -40,7 +40,6 @@ TINY = WalSettings(
 """The journal is reused every few seconds, so that processes start from checkpoints of different ages."""
 SETTINGS = {
     "default.replication.factor": "3",
-    "queued.max.request.bytes": str(256 << 20),
     "leader.replication.throttled.rate": "100000",
     "follower.replication.throttled.rate": "100000",
 }
@@ -66,7 +65,7 @@ def address_of(node: int) -> str:
     return f"node{node}:9093"
 
 
-def config_of(node: int, seeds: tuple[int, ...], compacted: bool) -> NodeConfig:
+def config_of(node: int, seeds: tuple[int, ...], compacted: bool, budget_bytes: int) -> NodeConfig:
     directory = Path("data")
     return NodeConfig(
         node,
@@ -84,7 +83,7 @@ def config_of(node: int, seeds: tuple[int, ...], compacted: bool) -> NodeConfig:
         cluster_enabled=True,
         seeds=tuple(Seed(seed, address_of(seed)) for seed in seeds),
         raft=RaftConfig(snapshot_log_size_threshold=20, log_compaction_threshold=5),
-        kafka=SETTINGS | COMPACTED if compacted else SETTINGS,
+        kafka=SETTINGS | (COMPACTED if compacted else {}) | {"queued.max.request.bytes": str(budget_bytes)},
     )
 
 
@@ -97,6 +96,7 @@ class Process:
         self.id = node
         self.random = Random(f"{cluster.seed}/{node}")
         self.settings = TINY
+        self.budget_bytes = 256 << 20
         self.configure: Callable[[NodeConfig], NodeConfig] = lambda config: config
         self.files = SimFileSystem(Random(self.random.getrandbits(32)))
         self.node: Node | None = None
@@ -175,7 +175,7 @@ class Process:
             lambda config, incarnation, random, fatal: SimTransport(cluster, self, incarnation, fatal),
             self.settings,
         )
-        self.node = Node(self.configure(config_of(self.id, cluster.seeds, cluster.seed % 2 == 1)), environment)
+        self.node = Node(self.configure(config_of(self.id, cluster.seeds, cluster.seed % 2 == 1, self.budget_bytes)), environment)
         failure = self.node.base.failure.error
         failure.add_done_callback(lambda done: self._ended(clock, done.result()))
         starting = clock.loop.create_task(self.node.start())
