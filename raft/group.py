@@ -62,6 +62,7 @@ class RaftGroup:
         "contact_ms",
         "core",
         "dirty",
+        "dirty_after_commit",
         "eager_commit",
         "followed",
         "fresh",
@@ -109,6 +110,7 @@ class RaftGroup:
         self.serving = False
         self.closed = False
         self.dirty = False
+        self.dirty_after_commit = False  # see `DriverSettings.crowded_entries`
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
         self.campaign_from_ms = 0  # lower bound of the current election timeout
         self.campaigns = 0  # elections started since a leader was known
@@ -488,6 +490,9 @@ class RaftGroup:
         while uncommitted and uncommitted[0][0] <= index:
             self._context.uncommitted_bytes -= uncommitted.pop(0)[1]
             self._context.uncommitted_entries -= 1
+        if self.dirty_after_commit:
+            self.dirty_after_commit = False
+            self.mark_dirty()
 
     # -- roles ----------------------------------------------------------------------------------------------------
 

@@ -246,6 +246,17 @@ class TestCommit:
         stage.settle()
         assert stage.driver.context.uncommitted_bytes == stage.driver.context.uncommitted_entries == 0
 
+    def test_with_many_uncommitted_entries_records_wait_for_the_last_entry_of_their_group(self) -> None:
+        stage = Stage(DriverSettings(crowded_entries=2))
+        stage.lead()
+        for payload in (b"a", b"b", b"c"):
+            stage.propose(payload)
+            stage.settle()
+        assert stage.log.last_index == 3 and len(stage.machine.waiting) == 1
+        stage.acknowledge(2)
+        stage.settle()
+        assert stage.log.last_index == 4 and not stage.machine.waiting
+
 
 class TestPromises:
     def test_a_vote_does_not_wait_for_entries_without_room_in_the_journal(self) -> None:
