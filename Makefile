@@ -87,7 +87,7 @@ generate: $(STAMP)
 chaos: $(STAMP)
 	$(BIN)/python -m tests.chaos.run --cycles $(or $(CYCLES),100)
 
-# Topics are recreated, partitions moved, nodes killed and disks replaced on four real nodes, then every record is checked. ROUNDS=200
+# Topics are recreated, partitions moved, disks replaced and real nodes killed, added and removed under load, then every record is checked. ROUNDS=200
 moves: $(STAMP)
 	$(BIN)/python -m tests.chaos.moves --rounds $(or $(ROUNDS),200)
 
@@ -104,7 +104,7 @@ damage: $(STAMP)
 disk-full: $(STAMP)
 	$(BIN)/python -m tests.chaos.full --seconds $(or $(SECONDS),60)
 
-# The network of three real nodes is cut and slowed down in every way, under load. Needs root and network namespaces, or says so. ROUNDS=32
+# The network of three real nodes is cut and slowed down in every way, under load. Needs network namespaces, or says so. ROUNDS=32
 networks: $(STAMP)
 	$(BIN)/python -m tests.chaos.networks --rounds $(or $(ROUNDS),32)
 

@@ -1,7 +1,7 @@
 """Memory budget of the node: one limit for the memory that clients, peers and the log use.
 
 Every user has an account and reports the memory that it holds. Nothing is refused here: while `short` is true, users hold less by themselves.
-Connections are not read, and fetches return little. The node's own users have fixed parts, so that they alone do not make it short. Loop thread only.
+Connections are not read, and fetches return little. The node's own caches and queues get fixed parts, which leave room for clients. Loop thread only.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable
 UNBOUNDED_BYTES = 1 << 62
 SHORT_SHARE = 4
 """The budget is short when only a quarter of it is left."""
-LOG_SHARE, PART_SHARE = 4, 8
+PART_SHARE = 8
 
 
 class MemoryAccount:
@@ -66,9 +66,9 @@ class MemoryBudget:
         """Less than an eighth is left: work that can wait must not start."""
         return self.limit_bytes - self.used_bytes < self.limit_bytes // 8
 
-    def part(self, wanted_bytes: int, share: int = PART_SHARE) -> int:
+    def part(self, wanted_bytes: int) -> int:
         """The limit of a cache or queue: `wanted_bytes`, or less if the budget is small."""
-        return min(wanted_bytes, self.limit_bytes // share)
+        return min(wanted_bytes, self.limit_bytes // PART_SHARE)
 
     def account(self, name: str) -> MemoryAccount:
         """The account `name`, created at first use. Metrics use the same name."""

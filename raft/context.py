@@ -23,7 +23,7 @@ class Context:
     confirming: led groups; reads wait for a confirmation of leadership.
     electing: partitions with a running election, and its start time; oldest first.
     active: groups of the turns since `take_active`, for periodic work outside the driver.
-    uncommitted_bytes, uncommitted_entries: the sum of `RaftGroup.uncommitted` over all groups.
+    uncommitted_bytes, uncommitted_entries: the sum of `RaftGroup.uncommitted` over all groups. uncommitted_groups: those that have any.
     """
 
     def __init__(self, clock: Clock, disk: Disk, timing: Timing, on_turn: Callable[[], None], on_fatal: Callable[[BaseException], None]) -> None:
@@ -45,6 +45,7 @@ class Context:
         self.beats_wanted: dict[int, None] = {}  # nodes that get a heartbeat in the next turn
         self.uncommitted_bytes = 0
         self.uncommitted_entries = 0
+        self.uncommitted_groups = 0
         self._on_turn = on_turn
         self._on_fatal = on_fatal
 

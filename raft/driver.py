@@ -62,8 +62,8 @@ class DriverSettings(NamedTuple):
     max_catch_up_bytes: int = 64 << 20
     """Entries in memory for followers, over all peers: being read from disk or waiting to be sent. Above it no more old entries are read."""
     max_uncommitted_entries: int = 100_000
-    crowded_entries: int = 64
-    """From this number of uncommitted entries on, a group's records wait for the commit of its last entry. Fewer and larger entries cost less."""
+    crowded_groups: int = 32
+    """While so many groups have uncommitted entries, records wait for a commit of their group. Fewer and larger entries cost less CPU time."""
     groups_per_step: int = 500
     """See `raft.backlog`."""
     waited_ms: int = 0
@@ -229,13 +229,14 @@ class Driver:
             group.dirty = False
             if not group.serving or group.core.transferee:
                 continue  # nothing is proposed during a leadership transfer; if it fails, the group is marked dirty again
-            if group.uncommitted and context.uncommitted_entries >= settings.crowded_entries and group_id != META_GROUP:
+            if group.uncommitted and context.uncommitted_groups >= settings.crowded_groups and group_id != META_GROUP:
                 group.dirty_after_commit = True
                 continue
             proposal = group.machine.collect(settings.max_proposal_bytes)
             if proposal is not None:
                 kind, chunks, size, payload_crc, record_count = proposal
                 if group.core.propose((Entry(0, 0, kind, chunks, size, payload_crc, 0, record_count),)):
+                    context.uncommitted_groups += not group.uncommitted
                     group.uncommitted.append((group.log.last_index, size))
                     context.uncommitted_bytes += size
                     context.uncommitted_entries += 1

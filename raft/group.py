@@ -110,7 +110,7 @@ class RaftGroup:
         self.serving = False
         self.closed = False
         self.dirty = False
-        self.dirty_after_commit = False  # see `DriverSettings.crowded_entries`
+        self.dirty_after_commit = False  # see `DriverSettings.crowded_groups`
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
         self.campaign_from_ms = 0  # lower bound of the current election timeout
         self.campaigns = 0  # elections started since a leader was known
@@ -490,6 +490,7 @@ class RaftGroup:
         while uncommitted and uncommitted[0][0] <= index:
             self._context.uncommitted_bytes -= uncommitted.pop(0)[1]
             self._context.uncommitted_entries -= 1
+            self._context.uncommitted_groups -= not uncommitted
         if self.dirty_after_commit:
             self.dirty_after_commit = False
             self.mark_dirty()
@@ -508,6 +509,7 @@ class RaftGroup:
         self._context.not_leading(self.group_id)
         self._context.uncommitted_bytes -= sum([size for _, size in self.uncommitted])
         self._context.uncommitted_entries -= len(self.uncommitted)
+        self._context.uncommitted_groups -= bool(self.uncommitted)
         self.uncommitted.clear()  # the next leader decides their outcome
         if was_serving:
             self.machine.on_leadership(False)

@@ -196,7 +196,7 @@ def _was_ignored(file: ScannedFile, place: BlockHeaderAt, after: BlockHeaderAt) 
     generations = after.header.generation - place.header.generation
     if generations > 0 and after.header.number <= place.header.number:
         return True
-    sealed = generations == 2 and after.header.kind == BlockKind.SEAL and after.position == 0
+    sealed = (generations, after.header.kind, after.position, after.header.number) == (2, BlockKind.SEAL, 0, place.header.number + 1)
     return generations > 1 and not sealed and not read_block(file.data, place.header, file.path, place.position).whole
 
 

@@ -215,8 +215,6 @@ class Connection(asyncio.BufferedProtocol):
         transport = self._transport
         unread = transport.get_write_buffer_size() if transport is not None else 0
         ready_bytes, filled = (self._frame.ready_bytes, self._frame.filled) if self._frame is not None else (0, 0)
-        if self.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT):
-            ready_bytes = 0  # the client cannot send the rest
         return (self._unsent_bytes if unread else 0) + ready_bytes, self._passed_bytes + filled - unread
 
     def abort(self, reason: str) -> None:

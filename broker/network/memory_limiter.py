@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 
 from broker.memory import MemoryBudget
+from broker.network import blocked_by
 from broker.network.connection import Connection
 from raft.api import Clock
 
@@ -88,6 +89,8 @@ class MemoryLimiter:
             if held <= share:
                 continue
             self._moved[connection] = position
+            if connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and connection.partial_frame_bytes > held // 2:
+                continue  # the client cannot send the rest now
             if connection in before and abs(position - before[connection]) < held // SLOWEST_SHARE:
                 stuck.append((held, connection))
         if self._ticks <= GRACE_TICKS:

@@ -15,7 +15,7 @@ from broker.io.machine import memory_budget_bytes, raise_descriptor_limit
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import Tasks
 from broker.io.watchdog import LoopWatchdog
-from broker.memory import LOG_SHARE, MemoryBudget
+from broker.memory import MemoryBudget
 from broker.metadata.controller import Controller
 from broker.metadata.identity import IdentityStore
 from broker.metadata.image import MetadataImage
@@ -52,12 +52,12 @@ class NodeBase:
         self.files = environment.files
         self.directory = str(config.data_dir)
         self.identities = IdentityStore(self.files, self.directory)
-        self.memory = MemoryBudget(memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes")))
+        budget_bytes = memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes"))
+        self.memory = MemoryBudget(max(budget_bytes, 2 * environment.wal.memory_limit))  # the log cannot do with less, and gets at most half
         entries, size = profile_limits(config.storage.profile)
         entries = config.storage.commit_batch_entries or entries
         settings = replace(environment.wal, segment_bytes=config.storage.segment_size_bytes, flush_entries_max=entries, flush_bytes_max=size)
-        cache_bytes, waiting_bytes = self.memory.part(config.storage.log_cache_bytes), self.memory.part(settings.memory_limit, LOG_SHARE)
-        settings = replace(settings, cache_bytes=cache_bytes, memory_limit_bytes=waiting_bytes)
+        settings = replace(settings, cache_bytes=self.memory.part(config.storage.log_cache_bytes))
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
         self.incarnation = self._next_incarnation()

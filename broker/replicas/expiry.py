@@ -36,8 +36,8 @@ class ProducerSweep:
         if now_ms < self._next_ms:
             return
         self._next_ms = now_ms + SWEEP_MS
-        due, self._due = self._due, {}
-        partitions = [partition for group_id in due if (partition := self._partitions.get(group_id)) is not None]
+        partitions = [partition for group_id in self._due if (partition := self._partitions.get(group_id)) is not None]
+        self._due = dict.fromkeys(partition.group_id for partition in partitions)  # after an error, the rest is still due
         share = fair_share([len(partition.producers.applied) for partition in partitions])
         looked_at = 0
         for partition in partitions:
@@ -46,5 +46,5 @@ class ProducerSweep:
                 yield
             producers = len(partition.producers.applied)
             looked_at += PARTITION_AS_PRODUCERS + producers
-            if partition.tick(now_ms, share) or producers:
-                self._due[partition.group_id] = None
+            if not (partition.tick(now_ms, share) or producers):
+                del self._due[partition.group_id]

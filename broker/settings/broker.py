@@ -62,7 +62,7 @@ _NETWORK = (
         "queued.max.request.bytes",
         _T.LONG,
         "-1",
-        "Memory budget for clients, log and reads; -1 = a quarter of the machine's or container's memory (docs/limits.md).",
+        "Memory budget for clients, log and reads, at least 128 MiB; -1 = a quarter of the machine's or container's memory (docs/limits.md).",
         Range(-1),
         acts=True,
     ),

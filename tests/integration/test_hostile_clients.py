@@ -138,7 +138,8 @@ def test_caches_do_not_use_up_a_small_budget(tmp_path: Path) -> None:
         with Wire(node.kafka, 30.0) as wire:
             for index in partitions:
                 wait_until(f"records of partition {index}", lambda index=index: wire.fetch("events", 0, index)[1], 20)
-        assert metric(node, 'chronik_memory_used_bytes{for="read cache"}') > 0
+        assert metric(node, "chronik_memory_budget_bytes") == 128 * MIB
+        assert 0 < metric(node, 'chronik_memory_used_bytes{for="read cache"}') <= 16 * MIB
 
 
 def test_incomplete_requests(single: ProcessCluster) -> None:

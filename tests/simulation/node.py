@@ -63,7 +63,7 @@ SETTINGS = DriverSettings(
     max_proposal_bytes=4 << 10,
     max_message_bytes=8 << 10,
     max_uncommitted_bytes=8 << 10,
-    crowded_entries=4,
+    crowded_groups=2,
     max_waiting_bytes=16 << 10,
     max_catch_up_bytes=24 << 10,
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from dataclasses import replace
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -106,7 +107,8 @@ class WholeCluster:
         try:
             for process in self.nodes.values():
                 if self.seed % 5 == 1:
-                    process.budget_bytes = 48 << 10  # also limits the log, the caches and catching up
+                    process.settings = replace(process.settings, memory_limit_bytes=12 << 10)
+                    process.budget_bytes = 48 << 10  # limits the caches and catching up
                 if process.id != self.late:
                     scheduler.at(self.random.randrange(1, 300_000), process.start)
             for name in TOPICS:

@@ -262,3 +262,13 @@ def test_a_producer_that_is_paused_in_the_middle_of_a_request_is_not_closed() ->
     client.connection.pressure_changed(True)
     server.clock.advance(8_000)
     assert client.transport.paused and not server.stats.connections_closed_slow
+
+
+def test_a_stuck_producer_is_closed_although_producers_are_often_paused() -> None:
+    server, client = short_because_of_the_log()
+    send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB))[:600_000])
+    client.connection.produces = True
+    for second in range(8):
+        client.connection.pressure_changed(second % 2 == 0)
+        server.clock.advance(1_000)
+    assert server.stats.connections_closed_slow == 1

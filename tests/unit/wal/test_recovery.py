@@ -296,7 +296,7 @@ def test_a_torn_flush_proves_that_the_one_before_it_was_complete() -> None:
     assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
 
 
-@pytest.mark.parametrize("how", ["lost", "lost after another restart", "overwritten by the next flush"])
+@pytest.mark.parametrize("how", ["lost", "lost after another restart", "overwritten by the next flush", "overwritten by a later seal"])
 def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lost(how: str) -> None:
     fs, store, log = new_store()
     other = store.create_group(OTHER, "other", b"voters")
@@ -318,10 +318,15 @@ def test_an_ignored_torn_flush_stays_ignored_when_the_seal_with_its_number_is_lo
         store = open_store(fs)
     append(store.groups[GROUP], b"third", 3)
     flush(store)
+    moved = BLOCK_BYTES
+    if how == "overwritten by a later seal":
+        moved = store._journal.position
+        store.note_idle()
+        flush(store)
     fs.crash(Random(1), "none")
-    if how == "overwritten by the next flush":
-        fs.lose_block(with_seal, 0, BLOCK_BYTES)
-        fs.lose_block(with_seal, BLOCK_BYTES)
+    if how.startswith("overwritten"):
+        fs.lose_block(with_seal, 0, moved)
+        fs.lose_block(with_seal, moved)
     else:
         fs.lose_block(with_seal, 0)
     log = open_store(fs).groups[GROUP]
