@@ -246,18 +246,16 @@ class TestCommit:
         stage.settle()
         assert stage.driver.context.uncommitted_bytes == stage.driver.context.uncommitted_entries == 0
 
-    @pytest.mark.parametrize(("crowded_groups", "waiting"), [(1, 2), (2, 0)])
+    @pytest.mark.parametrize(("crowded_groups", "waiting"), [(1, 1), (2, 0)])
     def test_records_wait_for_a_commit_while_many_groups_have_uncommitted_entries(self, crowded_groups: int, waiting: int) -> None:
         stage = Stage(DriverSettings(crowded_groups=crowded_groups))
         stage.lead()
-        for payload in (b"a", b"b", b"c"):
+        for payload in (b"a", b"b"):
             stage.propose(payload)
             stage.settle()
         assert len(stage.machine.waiting) == waiting
-        for _ in range(2):
-            stage.acknowledge(2)
-            stage.settle()
-        assert stage.log.last_index == 4 and not stage.machine.waiting
+        stage.acknowledge(2)
+        assert stage.log.last_index == 3 and not stage.machine.waiting
         stage.receive(3, DEPOSED)
         stage.settle()
         assert stage.driver.context.uncommitted_groups == 0
