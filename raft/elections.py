@@ -304,6 +304,8 @@ class Elections:
             self._check_quorum(group)
         elif group.core.role == Role.LEADER:
             group.core.abort_transfer()
+            if group.has_new_role():
+                self.role_changed(group)  # at once, because its lease would count again until then
             group.mark_dirty()
             group.touch()
 

@@ -133,7 +133,11 @@ class RaftCore(CoreState):
         return leader.transfer_leadership(self, target)
 
     def abort_transfer(self) -> None:
-        if self.transferee:
+        """After TIMEOUT_NOW the target may still be elected at any time, so no lease of this term is safe: step down, and campaign for the next."""
+        if self.handed_over:
+            self.become_follower(self.term, 0)
+            self.campaign()
+        elif self.transferee:
             self.transferee = 0
             self.changed = True
 

@@ -390,6 +390,7 @@ def transfer_leadership(core: CoreState, target: int) -> str:
 def maybe_hand_over(core: CoreState, progress: Progress) -> None:
     """If the target of a transfer holds all entries, send TIMEOUT_NOW: it campaigns at once, without a pre-vote."""
     if progress.match_index == core.log.last_index:
+        core.handed_over = True
         core.messages.append(Message(MessageType.TIMEOUT_NOW, core.replica, progress.replica, core.term))
 
 
@@ -413,7 +414,7 @@ def append_configuration(core: CoreState, membership: Membership) -> None:
     for progress in core.peers:
         if progress.replica not in before:
             send_heartbeat(core, progress)
-    if core.transferee not in core.membership.voters:
+    if core.transferee not in core.membership.voters and not core.handed_over:
         core.transferee = 0
     broadcast(core)
 

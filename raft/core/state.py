@@ -74,6 +74,7 @@ class CoreState:
         "commit_index",
         "configuration_index",
         "durable_mark",
+        "handed_over",
         "hard_state_mark",
         "leader",
         "limits",
@@ -110,6 +111,7 @@ class CoreState:
         self.proven_index = 0
         self.term_start_index = 0
         self.transferee = 0
+        self.handed_over = False  # TIMEOUT_NOW was sent in this term
         self.changed = True
         self.messages: list[Message] = []
         self.messages_after_flush: list[Message] = []
@@ -169,6 +171,7 @@ class CoreState:
 
     def _drop_leader_state(self) -> None:
         self.transferee = 0
+        self.handed_over = False
         self.progress = {}
         self.own_progress = None
         self.peers = self.voter_progress = self.outgoing_progress = ()

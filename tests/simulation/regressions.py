@@ -11,6 +11,7 @@ REGRESSIONS: dict[int, str] = {
     63: "a deposed leader accepted requests until its next turn, and stopped at a check; copied journal entries kept their old generation",
     378: "responses that were sent together with appends were lost with that session, and the leader waited for them forever",
     1063: "late votes elected a candidate with damaged files, which never served",
+    80395: "a transfer timed out although its target had been elected, and the lease of the old leader counted again",
 }
 
 COORDINATOR_REGRESSIONS: dict[int, str] = {

@@ -55,11 +55,17 @@ class TestLosingLeadership:
         leader.turn()
         assert any("TIMEOUT_NOW" in line for line in leader.sent_to(2))
         assert not leader.group.lease_valid()
-        leader.answer_beats(1100, 2)  # the transfer has failed
-        assert leader.group.lease_valid()
+
+    def test_it_campaigns_again_if_the_target_was_told_to_take_over_and_did_not(self, leader: Stage) -> None:
+        """The vote request of the target may still be on its way, and 3 would grant it."""
+        assert leader.group.transfer(2) == ""
+        for _ in range(55):
+            leader.answer_beats(20, 2, 3)
+            assert not leader.group.lease_valid()
+        assert not leader.group.serving and any("PRE_VOTE term=2" in line for line in leader.sent_to(3))
 
     def test_proposals_wait_during_a_transfer_and_continue_if_it_fails(self, leader: Stage) -> None:
-        assert leader.group.transfer(2) == ""
+        assert leader.group.transfer(3) == ""  # it lacks an entry
         leader.propose(b"x")
         assert leader.machine.waiting == [b"x"]
         leader.answer_beats(1100, 2)
