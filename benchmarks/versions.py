@@ -78,12 +78,14 @@ def run_together(children: Children, systems: Sequence[Chronik], workloads: Sequ
 
 
 def summary(starts: Sequence[Ratios]) -> list[str]:
-    """One line for each workload and metric: the geometric mean of the starts, and its standard error."""
+    """One line for each workload and metric: the geometric mean of the starts, and its standard error. Then the median of all rounds, which a
+    disk that stalls for seconds does not move."""
     lines = []
     for key in starts[0]:
         means = [statistics.fmean(map(math.log, ratios[key])) for ratios in starts if key in ratios]
         error = f" ± {statistics.stdev(means) / math.sqrt(len(means)):.1%}" if len(means) > 1 else ""
-        lines.append(f"{key[0]}, {key[1]}: {math.exp(statistics.fmean(means)):.3f}{error}")
+        median = statistics.median(ratio for ratios in starts for ratio in ratios.get(key, ()))
+        lines.append(f"{key[0]}, {key[1]}: {math.exp(statistics.fmean(means)):.3f}{error}, median {median:.3f}")
     return lines
 
 
