@@ -84,5 +84,5 @@ def test_two_versions_are_compared(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks.versions", "--other", shlex.join(chronik.program()), *small]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
-    assert re.match(r"produce 100 B, mb_per_s: \d+\.\d{3}\n", done.stdout)
+    assert re.match(r"produce 100 B, mb_per_s: \d+\.\d{3}, median \d+\.\d{3}\n", done.stdout)
     assert list(tmp_path.iterdir()) == []
