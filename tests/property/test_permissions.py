@@ -42,6 +42,8 @@ def state(world: GroupWorld, apart_from: str = "") -> list[Any]:
     """Everything that a request could change."""
     broker = world.broker
     partitions = [(one.topic, len(one.batches), one.log_start_offset) for one in broker.partitions.by_name.values() if one.topic != apart_from]
+    if apart_from:  # the client may use transactions, so FindCoordinator creates their topic
+        partitions = [one for one in partitions if one != ("__transaction_state", 0, 0)]
     return [partitions, len(broker.administration.transfers), *([] if apart_from else [broker.image.version, world.log.end_offset])]
 
 

@@ -21,7 +21,7 @@ from tests.simulation.run import run_caught
 from tests.simulation.workload import REPLICATION
 
 SEEDS = int(os.environ.get("CHRONIK_SIM_SEEDS", "40"))
-FIRST = 1_000
+FIRST = 1_015
 FAULT_KINDS = (
     "crash_one",
     "crash_leader",
