@@ -5,7 +5,7 @@ leader · v13 topic ids (KIP-516) · v15 replica state as a tag · v16 endpoints
 the replica id is ignored. There is no preferred read replica.
 
 While the memory budget is short, responses are small; when it is nearly used up, they are empty. Reads from disk count against the budget from their
-start. A request for many partitions is handled in several turns of the event loop.
+start. A request for many partitions is handled in several turns of the event loop; what it has gathered counts, too.
 """
 
 from __future__ import annotations
@@ -108,8 +108,8 @@ class _PendingFetch:
     - `_min_one`: the next partition with data may exceed the limits by one batch, so that a large batch does not block its consumer (KIP-74).
     - `_outstanding`: reads of the running pass without a result, plus one while the pass is being started.
     - It is registered as a waiter of its partitions only between passes. `_interrupted`: records may have arrived during the last one.
-    - `_reserved`: bytes of running disk reads that are counted in the memory budget.
-    - `_reading`: number of running disk reads. `_next`: where the pass continues when one of them ends, -1 = it does not wait for that.
+    - `_reserved`: bytes of this pass that are counted in the memory budget. `_unreserved`: results from memory that are not counted yet.
+    - `_reading`: expected bytes of running disk reads, by position. `_next`: where the pass continues when one ends, -1 = it does not wait for that.
     """
 
     __slots__ = (
@@ -130,6 +130,7 @@ class _PendingFetch:
         "_services",
         "_slot",
         "_starting",
+        "_unreserved",
         "_wait_ms",
         "_waiting",
         "_woken",
@@ -157,7 +158,8 @@ class _PendingFetch:
         self._budget = self._chunks = 0
         self._min_one = True
         self._interrupted = False
-        self._reserved = self._reading = 0
+        self._reserved = self._unreserved = 0
+        self._reading: dict[int, int] = {}
         self._next = -1
         self._expired = False
         self._waiting = False
@@ -176,15 +178,17 @@ class _PendingFetch:
         partitions = self._partitions
         if self._services.authorizer.active:
             self._check_rights(start)  # each time: an ACL may have been changed while the request was waiting
-        if not start:
+        memory = self._services.budget
+        if start:  # other requests may have taken memory since the last turn
+            self._budget = min(self._budget, SHORT_BYTES - self._reserved if memory.short else memory.free_bytes // 2)
+        else:
             if self.sample is not None:
                 self.sample.reached("wait")
             self._results = [None] * len(partitions)
             self._outstanding = len(partitions) + 1
-            memory = self._services.budget
             nothing = memory.short and memory.nearly_used_up
             self._budget = 0 if nothing else min(self.bytes_max, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
-            self._chunks = 0
+            self._chunks = self._unreserved = 0
             self._min_one = not nothing
             self._interrupted = False
         try:
@@ -194,9 +198,12 @@ class _PendingFetch:
             self._skip(self._starting + (self._results[self._starting] is not None))
             return
         self._starting = -1
+        if self._unreserved and self._outstanding > 1:  # the results stay until a later turn
+            self._reserve(self._unreserved)
+            self._unreserved = 0
         if stop < len(partitions):
             self._interrupted = True
-            if self._reading < DISK_READS_MAX:
+            if len(self._reading) < DISK_READS_MAX:
                 self._request.later(partial(self._continue_pass, stop))
             else:
                 self._next = stop
@@ -235,14 +242,17 @@ class _PendingFetch:
                 self._interrupted, self._min_one = True, False
                 expected = min(limit, max(partition.available_bytes(asked.fetch_offset), 0))
                 self._budget -= expected
-                self._reserved += expected
-                self._services.reading.add(expected)
-                self._reading += 1
-                if self._reading >= DISK_READS_MAX:
+                self._reserve(expected)
+                self._reading[place] = expected
+                if len(self._reading) >= DISK_READS_MAX:
                     return place + 1
             if now_ns() > end_ns:
                 return place + 1
         return stop
+
+    def _reserve(self, size_bytes: int) -> None:
+        self._reserved += size_bytes
+        self._services.reading.add(size_bytes)
 
     def _continue_pass(self, start: int) -> None:
         try:
@@ -266,12 +276,15 @@ class _PendingFetch:
         if result.size and place == self._starting:
             self._min_one = False
             self._budget -= result.size
+            self._unreserved += result.size
         if result.size:
             self._chunks += len(result.chunks)
             if self._chunks >= CHUNKS_MAX:
                 self._budget = 0
         if place != self._starting:  # it was read from disk
-            self._reading -= 1
+            unexpected = max(result.size - self._reading.pop(place, 0), 0)
+            self._budget -= unexpected
+            self._reserve(unexpected)
             if self._next >= 0:
                 self._request.later(partial(self._continue_pass, self._next))
                 self._next = -1

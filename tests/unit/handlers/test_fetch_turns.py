@@ -25,6 +25,29 @@ def test_a_turn_ends_after_a_long_search(world: World, monkeypatch: pytest.Monke
     assert len(flat(decode_answer(*client.answers(), sent, FetchResponse, 8))) == 20
 
 
+@pytest.mark.parametrize("source", ["memory", "disk", "disk, more than expected"])
+def test_requests_of_several_turns_together_stay_within_the_memory_budget(world: World, monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    partition, budget = log(world), world.services.budget
+    put(partition, bytes(10_000))
+    partition.from_disk = source != "memory"
+    if source == "disk, more than expected":
+        monkeypatch.setattr(type(partition), "available_bytes", lambda *_: 1)
+    budget.limit_bytes = 16 << 20
+    clients = [world.client() for _ in range(10)]
+    for client in clients:
+        client.send(1, 8, request(*[("events", 0, 0)] * 4 * PARTITIONS_PER_TURN, max_bytes=50 << 20).encode(8))
+    most = 0
+    for _ in range(200):
+        reads, partition.disk = partition.disk, []
+        for read in reads:
+            read()
+        most = max(most, budget.used_bytes)
+        world.clock.turn()
+    sizes = [len(answer) for client in clients for answer in client.answers()]
+    assert len(sizes) == len(clients) and sum(sizes) < 2 * budget.limit_bytes
+    assert budget.limit_bytes // 2 < most < 1.1 * budget.limit_bytes and not budget.used_bytes
+
+
 def test_a_record_that_arrives_between_two_turns_is_returned_at_the_timeout_if_it_is_too_small(world: World) -> None:
     client = world.client()
     sent = client.send(1, 8, request(("events", 0, 0), *[("events", 1, 0)] * PARTITIONS_PER_TURN, max_wait_ms=500, min_bytes=10_000).encode(8))
