@@ -138,6 +138,7 @@ class CommittedNeverChanges(Invariant):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self.entries: dict[GroupId, list[Fact]] = {group: [] for group in (*cluster.topics, META_GROUP)}  # by index - 1
+        self.committed_in: dict[GroupId, list[int]] = {}  # the term in which each of them was committed
         self.seen: dict[tuple[int, int, GroupId], int] = {}
 
     def look(self, node: SimNode, group: Any) -> None:
@@ -178,6 +179,7 @@ class CommittedNeverChanges(Invariant):
         elif entry.index == len(known) + 1:
             self.cluster.invariants.durability.newly_committed(group, entry)
             known.append(fact)
+            self.committed_in.setdefault(group.group_id, []).append(group.core.term)
         else:
             self.fail(group, f"index {entry.index} is committed before {len(known) + 1}")
 
@@ -187,8 +189,9 @@ class LeaderCompleteness(NewLeader):
 
     def look_at_leader(self, node: SimNode, group: Any) -> None:
         core = group.core
-        # A deposed leader that has not noticed it yet may lack what its successors have committed.
-        known = [fact for fact in self.cluster.invariants.committed.entries[group.group_id] if fact[0] < core.term]
+        # Late votes may elect a leader after its successor. It may lack what that one has committed, also entries of earlier terms.
+        committed = self.cluster.invariants.committed
+        known = committed.entries[group.group_id][: sum(term < core.term for term in committed.committed_in.get(group.group_id, ()))]
         if group.log.last_index < len(known):
             self.fail(group, f"node {node.id} leads term {core.term} with last index {group.log.last_index}, {len(known)} are committed")
         for index in range(max(1, group.log.first_index, len(known) - 30), len(known) + 1):
