@@ -20,7 +20,7 @@ from broker.protocol.api_keys import APIS
 from broker.protocol.message import Message
 from broker.records.builder import build_batch
 from broker.records.reader import Record
-from tests.integration.support import make_topic, wait_known
+from tests.integration.support import make_topic
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -132,9 +132,7 @@ def test_caches_do_not_use_up_a_small_budget(tmp_path: Path) -> None:
         with Wire(node.kafka, 30.0) as wire:
             for index in partitions:
                 wire.send(produce_to(("events", index, 2 * records(900_000))), produce.ProduceResponse, 9)
-        node.terminate()  # the entries are in segments then
-        node.start()
-        wait_known(cluster, "events")
+        wait_until("the entries to be in segments", lambda: metric(node, "chronik_wal_memory_bytes") < MIB)
         with Wire(node.kafka, 30.0) as wire:
             for index in partitions:
                 wait_until(f"records of partition {index}", lambda index=index: wire.fetch("events", 0, index)[1], 20)
