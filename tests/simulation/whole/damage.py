@@ -28,6 +28,8 @@ from wal.settings import BLOCK_BYTES
 from wal.twofold import copy_of
 
 DAMAGES_PER_RUN = 10
+REBUILT_US = 360 * SECOND_US
+"""Nodes take turns to rebuild what their background checks have found."""
 TWOFOLD = ("data/format", "data/node.json", "data/incarnation")
 
 
@@ -89,11 +91,11 @@ class Damaged(WholeCluster):
             if process.groups[META_GROUP].core.replica == group.core.replica:
                 raise Broken("NotNoticed: the damaged replica of __meta was not replaced")
 
-    def _wait(self, what: str, condition: Callable[[], bool]) -> None:
-        deadline_us = self.scheduler.now_us + HEAL_US
+    def _wait(self, what: str, condition: Callable[[], bool], limit_us: int = HEAL_US) -> None:
+        deadline_us = self.scheduler.now_us + limit_us
         while not condition():
             if self.scheduler.now_us > deadline_us:
-                raise Broken(f"NoProgress: not true after {HEAL_US // SECOND_US} s: {what}")
+                raise Broken(f"NoProgress: not true after {limit_us // SECOND_US} s: {what}")
             self.scheduler.run_until(self.scheduler.now_us + STEP_US)
 
     @contextmanager
@@ -135,14 +137,19 @@ class Damaged(WholeCluster):
         self._wait("the damaged node leads", leads)
 
     def _check_logs(self) -> None:
-        """Raise Broken if damage stays in a partition of the damaged node. Records that are still in memory leave it to the background checks."""
+        """Raise Broken if damage stays in a partition of the damaged node. What no consumer reads is left to the background checks."""
         files = self.damaged.files
 
         def whole() -> bool:
             logs = [contents for name in TOPICS for contents in read_contents(files, Place("data", name))]
             return len(logs) == len(TOPICS) and all(row.checksum == "ok" for contents in logs for row in contents.rows(files, Span()))
 
-        self._wait("no damage is left", whole)
+        if not whole():
+            self._resume()  # the background checks read only sealed segments
+            self.scheduler.run_until(self.scheduler.now_us + HEAL_US // 3)
+            self._heal()
+            self._wait("no damage is left", whole, REBUILT_US)
+            self._heal()
 
     def _check_copies(self) -> None:
         """Raise Broken if a file that is kept twice was not repaired: the next damage would be fatal."""
