@@ -351,7 +351,7 @@ class CommittedIsFlushedOnQuorum(Invariant):
         if dead is None or group_log.quarantined:
             return
         index = dead.flushed_index
-        if group_log.last_index < index or (index and group_log.term(index) != dead.term(index)):
+        if group_log.last_index < index or (index and dead.term(index) not in (0, group_log.term(index))):  # 0: trimmed
             raise Broken(
                 f"FlushedSurvives: node {node.id} {group_log.topic} had flushed {dead.term(index)}/{index}, after the crash it has "
                 f"{group_log.term(index)}/{group_log.last_index}"

@@ -12,6 +12,7 @@ REGRESSIONS: dict[int, str] = {
     378: "responses that were sent together with appends were lost with that session, and the leader waited for them forever",
     1063: "late votes elected a candidate with damaged files, which never served",
     80395: "a transfer timed out although its target had been elected, and the lease of the old leader counted again",
+    91458: "after an installed snapshot, a trim and a crash without a checkpoint, the log claimed to begin at index 1",
 }
 
 COORDINATOR_REGRESSIONS: dict[int, str] = {
