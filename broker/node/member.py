@@ -129,7 +129,7 @@ class Member:
         self._serve_calls(base.links)
 
     def _periodic_work(self) -> Housekeeping:
-        """The essential jobs change replicas or the members of groups."""
+        """The essential jobs change replicas or the members of partitions."""
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact]
