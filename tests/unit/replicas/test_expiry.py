@@ -5,6 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from broker.partition.expiry import NODE_PRODUCERS_MAX
 from broker.replicas.expiry import SWEEP_MS, ProducerSweep
 
@@ -51,3 +53,12 @@ def test_idle_partitions_are_visited_only_while_they_know_producers_or_have_a_co
     assert node.visited(2 * SWEEP_MS) == [1]
     node.sweep.note_active([node.partitions[0]])
     assert node.visited(3 * SWEEP_MS) == [1, 0]
+
+
+def test_partitions_that_an_error_has_kept_from_their_visit_are_still_due() -> None:
+    node = Node(0, 0, 0)
+    tick, node.partitions[1].tick = node.partitions[1].tick, None
+    with pytest.raises(TypeError):
+        node.visited(0)
+    node.partitions[1].tick = tick
+    assert node.visited(SWEEP_MS) == [1, 2]

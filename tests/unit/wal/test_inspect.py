@@ -1,8 +1,10 @@
 import pytest
 
-from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
+from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, make_entry, new_store, open_store, settle, write
 from wal import inspect
 from wal.api import AppliedState
+from wal.frame import HEADER_BYTES
+from wal.journal import BlockHeader, BlockKind, pack_block
 
 
 @pytest.fixture(scope="module")
@@ -46,6 +48,14 @@ def test_a_new_partition_is_shown_before_it_has_a_segment():
     assert not fs.exists("/d/wal/topic/wal_3_00000001.log")
     assert [row.index for row in inspect.dump("/d/wal/topic/wal_3_00000001.log", fs)] == [1, 2, 3]
     assert inspect.stats("/d/wal/topic", fs).entries == 3
+
+
+def test_a_record_that_looks_like_a_newer_block_does_not_hide_the_journal():
+    fs, store, log = new_store()
+    forged = pack_block(BlockHeader(BlockKind.FLUSH, 99, 99, 2, 4096, 0, 8))
+    log.append([make_entry(log, bytes(-HEADER_BYTES % len(forged)) + forged * 64)])  # one of them begins a block of the file
+    flush(store)
+    assert [(row.index, row.checksum) for row in inspect.dump("/d/journal", fs) if row.kind == "data"] == [(1, "ok")]
 
 
 def test_a_span_selects_entries_by_index_or_offset(written):
