@@ -151,6 +151,7 @@ class Elections:
         """Check whether the peer still sends heartbeats and responds to ours. Called in each heartbeat round."""
         timeout = self._timing.election_timeout_min
         peer.check_congestion(now, self._timing)
+        peer.check_stall(now, self._timing)
         if peer.into[Lane.CONTROL]:
             silence = now - peer.heard_ms
             delay = 0 if peer.following or len(self._context.peers) <= FEW_PEERS else self._timing.rare_beat_delay

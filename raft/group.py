@@ -180,8 +180,9 @@ class RaftGroup:
         return worst
 
     def lease_valid(self) -> bool:
-        if not self.serving or self.core.transferee:  # the target may be elected while our lease still runs (Raft thesis 6.4.1)
-            return False
+        core = self.core
+        if not self.serving or core.role != Role.LEADER or core.transferee:
+            return False  # the target of a transfer may be elected while our lease still runs (Raft thesis 6.4.1)
         now = self._context.clock.now_ms()
         contact = self.quorum_contact_ms(now)
         return contact != NEVER and contact + self._context.timing.lease > now
@@ -227,8 +228,10 @@ class RaftGroup:
         return peer.acked_ms
 
     def answers(self, replica: int) -> bool:
-        """Leader: whether the member has responded within the last election timeout."""
-        return self.answered_ms(replica) >= max(0, self._context.clock.now_ms() - self._context.timing.election_timeout_min)
+        """Leader: whether the member has responded within the last election timeout, and its node stores the entries that it gets."""
+        context = self._context
+        since_ms = max(0, context.clock.now_ms() - context.timing.election_timeout_min)
+        return self.answered_ms(replica) >= since_ms and not context.peers[node_of(replica)].stalled
 
     def replicas(self) -> list[ReplicaStatus]:
         core, context = self.core, self._context
@@ -304,10 +307,12 @@ class RaftGroup:
 
     def transfer(self, target: int) -> str:
         """Start a leadership transfer to the replica `target`; returns "" or why not. Aborted after an election timeout (thesis 3.10)."""
+        repeated = self.core.transferee == target  # it gets no more time: records wait meanwhile
         refusal = self.core.transfer_leadership(target)
         if not refusal:
             context = self._context
-            context.timers.arm(self.group_id, TimerKind.TRANSFER, context.clock.now_ms() + context.timing.election_timeout_min)
+            if not repeated:
+                context.timers.arm(self.group_id, TimerKind.TRANSFER, context.clock.now_ms() + context.timing.election_timeout_min)
             self.touch()
         return refusal
 

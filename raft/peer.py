@@ -63,6 +63,8 @@ class Peer:
     """
 
     __slots__ = (
+        "_checked_data",
+        "_storing_ms",
         "acked_ms",
         "agreed",
         "answers",
@@ -91,6 +93,7 @@ class Peer:
         "requests",
         "responded_ms",
         "silent",
+        "stalled",
         "suspected",
         "waiting_bytes",
     )
@@ -123,6 +126,9 @@ class Peer:
         self.data_seen = 0  # the same for data messages of the peer: received,
         self.data_flushed = 0  # flushed here,
         self.data_echoed = 0  # and acknowledged to the peer
+        self.stalled = False  # see `check_stall`
+        self._checked_data = 0  # `data_acked` at the last check
+        self._storing_ms = 0  # when a check last found progress, or nothing to store
         self.carried = False  # responses to the peer's appends were sent on our data session
         self.silent = True  # no response to our heartbeats within the election timeout
         self.suspected = False  # connected, but no heartbeat for a while
@@ -152,6 +158,12 @@ class Peer:
         """The peer is congested while a heartbeat has waited for much longer than the network needs: one of the two nodes has more messages than
         it can handle. They wait in buffers that neither node sees. If more were sent, heartbeats would be late and all leaders would step down."""
         self.congested = bool(self.beats) and now_ms - self.beats[0][1] > max(self.fastest_ms, 0) + timing.congested_after
+
+    def check_stall(self, now_ms: int, timing: Timing) -> None:
+        """The peer is stalled if it has not stored any of our entries for an election timeout. Its disk may hang while it responds to heartbeats."""
+        if self.out[Lane.DATA] and (self.data_acked == self.data_sent or self.data_acked != self._checked_data):
+            self._checked_data, self._storing_ms = self.data_acked, now_ms
+        self.stalled = now_ms - self._storing_ms >= timing.election_timeout_min
 
     def outgoing_reset(self, lane: Lane) -> None:
         """Reset the state of our own session of `lane`."""

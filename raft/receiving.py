@@ -134,7 +134,7 @@ class Receiving:
                 elections.unfollow(group)
                 elections.arm(group)
             if message.term > core.term:
-                core.step(message, False)
+                core.step(message, elections.leader_alive(group))
         elif kind in (PRE_VOTE, VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:
             return  # the candidate asks again
         else:
@@ -166,7 +166,7 @@ class Receiving:
             self._note_agreement(group, peer, message)
         elif kind in (MessageType.VOTE_RESPONSE, MessageType.PRE_VOTE_RESPONSE) and not message.reject:
             log_messages.vote_granted(group, message)
-        core.step(message, False)
+        core.step(message, message.term > core.term and self._elections.leader_alive(group))
         if kind == MessageType.APPEND_RESPONSE:
             progress = core.progress.get(message.sender)
             if progress is not None and progress.sent_commit < progress.match_index and progress.sent_commit < core.commit_index:

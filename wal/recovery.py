@@ -314,9 +314,9 @@ class RecoveredGroup:
             durable.applied = None
             durable.needs_state = False  # the entries that would rebuild the state may be deleted
         if durable.needs_state:
-            durable.first_index = min(durable.first_index, (durable.applied.index if durable.applied else 0) + 1)
-            if durable.runs and durable.runs[0][1] > 1:  # no entries exist up to an installed snapshot
-                durable.first_index = max(durable.first_index, durable.runs[0][1] + 1)
+            needed = min(durable.first_index, (durable.applied.index if durable.applied else 0) + 1)
+            oldest = next((segment.first_index for segment in durable.segments), durable.segments.written_index + 1)
+            durable.first_index = max(needed, oldest)  # no entries exist up to an installed snapshot
         durable.first_index = min(durable.first_index, self.last_index + 1)
         keep_last_base(durable.configurations, durable.first_index)
         self.damaged = bool(self.vote_unknown or self.broken)

@@ -39,6 +39,8 @@ def admit(core: CoreState, message: Message, leader_alive: bool) -> bool:
         return True  # has the next term, which has not begun yet
     if kind == VOTE and protects_leader(core, message, leader_alive):
         return False
+    if core.role == FOLLOWER and kind not in SAYS_LEADER and protects_leader(core, message, leader_alive):
+        return False  # a late response: in its term this replica would know no leader, and vote while the lease of its leader counts on it
     core.become_follower(message.term, message.sender if kind in SAYS_LEADER else 0)
     return True
 

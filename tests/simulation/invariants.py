@@ -85,13 +85,22 @@ class ServesOnlyItsTerm(Invariant):
 
 
 class LeaseExcludesNewLeader(Invariant):
-    """Raft thesis 6.4.1: while the lease of a leader is valid, no leader of a later term serves."""
+    """Raft thesis 6.4.1: once a leader has served, no lease of an earlier term is valid. `look` gets each serving group after each event."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._newest: dict[GroupId, int] = {}
 
     def look(self, node: SimNode, group: Any) -> None:
-        for other in self.cluster.nodes.values() if group.serving else ():
-            old: Any = other.groups.get(group.group_id) if other.up else None
-            if old is not None and old.core.term < group.core.term and old.lease_valid():
-                self.fail(group, f"node {node.id} serves in term {group.core.term}, and node {other.id} has a lease for term {old.core.term}")
+        term, newest = group.core.term, self._newest.get(group.group_id, 0)
+        if term > newest:
+            self._newest[group.group_id] = term
+            for other in self.cluster.nodes.values():
+                old: Any = other.groups.get(group.group_id) if other.up else None
+                if old is not None and old.serving:
+                    self.look(other, old)
+        elif term < newest and group.lease_valid():
+            self.fail(group, f"a leader has served in term {newest}, and node {node.id} has a lease for term {term}")
 
 
 class NewLeader(Invariant):
@@ -374,7 +383,6 @@ class Invariants:
         self.all: list[Invariant] = [
             OneLeaderPerTerm(cluster),
             ServesOnlyItsTerm(cluster),
-            LeaseExcludesNewLeader(cluster),
             ElectedByQuorum(cluster),
             self.committed,
             LeaderCompleteness(cluster),
@@ -383,6 +391,7 @@ class Invariants:
             QuarantinedIsSilent(cluster),
             *cluster.workload.invariants,
         ]
+        self._leases = LeaseExcludesNewLeader(cluster)
         self._marks: dict[tuple[int, GroupId], tuple[object, ...]] = {}
 
     def after_event(self) -> None:
@@ -398,6 +407,8 @@ class Invariants:
                     for invariant in self.all:
                         invariant.look(node, group)
                     self.cluster.on_moved(node, group)
+                if group.serving:
+                    self._leases.look(node, group)
 
     def on_crash(self, node: SimNode) -> None:
         self.durability.on_crash(node)

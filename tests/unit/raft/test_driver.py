@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 from crc32c import crc32c
 
+from broker.replicas.group_views import view_of
 from raft.api import Lane
 from raft.core.core import Role
 from raft.core.membership import encode, simple
@@ -72,6 +73,30 @@ class TestLosingLeadership:
         leader.settle()
         leader.acknowledge(2)
         assert leader.machine.applied == [b"x"]
+
+    def test_a_repeated_transfer_gets_no_more_time(self, leader: Stage) -> None:
+        for _ in range(2):
+            assert leader.group.transfer(3) == ""  # it lacks an entry
+            leader.answer_beats(600, 2)
+        assert not leader.core.transferee and leader.group.lease_valid()
+
+    def test_no_lease_between_the_loss_of_the_quorum_and_the_next_turn(self, leader: Stage) -> None:
+        """The target of the transfer may lead by now, and a late response to a heartbeat may still arrive."""
+        leader.answer_beats(200, 2)
+        assert leader.group.transfer(2) == ""
+        leader.core.quorum_lost()
+        assert not leader.group.lease_valid()
+
+    def test_a_follower_whose_disk_hangs_does_not_count_as_caught_up(self, leader: Stage) -> None:
+        """Otherwise a reassignment would hand leadership to it again and again, or remove a voter that the majority needs."""
+        leader.propose(b"x")
+        leader.answer_beats(600, 2)
+        assert 2 in view_of(leader.group).caught_up
+        leader.answer_beats(600, 2)
+        assert 2 not in view_of(leader.group).caught_up
+        leader.acknowledge(2)
+        leader.answer_beats(200, 2)
+        assert 2 in view_of(leader.group).caught_up
 
     def test_other_nodes_get_no_notice(self, leader: Stage) -> None:
         leader.driver.set_peers({1, 2, 3, 4})
@@ -268,6 +293,17 @@ class TestCommit:
 
 
 class TestPromises:
+    @pytest.mark.parametrize("kind", [MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE, MessageType.HEARTBEAT_RESPONSE])
+    def test_a_late_refusal_of_a_newer_term_does_not_end_the_promise_to_a_live_leader(self, stage: Stage, kind: MessageType) -> None:
+        """The lease of 2 counts on our vote."""
+        stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+        stage.settle()
+        deliver = stage.receive if kind == MessageType.HEARTBEAT_RESPONSE else stage.respond
+        deliver(3, Message(kind, 3, 1, 2, reject=True))
+        stage.receive(3, Message(MessageType.VOTE, 3, 1, 3, 100, 2))
+        stage.settle()
+        assert (stage.core.term, stage.core.leader, stage.core.vote) == (1, 2, 0)
+
     def test_a_vote_does_not_wait_for_entries_without_room_in_the_journal(self) -> None:
         """A flush contains all hard states, but may leave entries for the next one. The vote is durable after it."""
         stage = Stage(wal=WalSettings(journal_file_bytes=32 << 10, flush_entries_max=1, reserve_bytes=0, segment_piece_bytes=4096))

@@ -109,18 +109,19 @@ def test_install_snapshot_replaces_the_log():
     assert len(payloads(log, 51)) == 2 and log.term(50) == 3
 
 
-def test_a_log_that_was_trimmed_after_its_last_checkpoint_begins_behind_its_installed_snapshot():
+@pytest.mark.parametrize("index", [1, 50])
+def test_a_log_that_was_trimmed_after_its_last_checkpoint_begins_behind_its_installed_snapshot(index):
     fs, store, log = new_store()
-    log.install_snapshot(50, 3, 200, b"snapshot")
+    log.install_snapshot(index, 3, 200, b"snapshot")
     log.capture_state = lambda: None
     add(log, 4, term=3)
     flush(store)
-    log.advance_commit(54)
-    log.truncate_prefix(53, 204)
+    log.advance_commit(index + 4)
+    log.truncate_prefix(index + 3, 204)
     flush(store)
     fs.crash(store_random(), "none")
     log = open_store(fs).groups[GROUP]
-    assert log.first_index == 51 and len(payloads(log, 51)) == 4
+    assert log.first_index == index + 1 and len(payloads(log, index + 1)) == 4
 
 
 def test_entries_in_segments_do_not_count_as_used_memory():
