@@ -127,12 +127,12 @@ class Authentication:
     def _end_sessions(self) -> None:
         if self._listener is None:
             return
+        self._broker.clock.call_later(SWEEP_MS, self._end_sessions)
         now_ms = self._broker.clock.now_ms()
         for connection in self._listener.connections:
             session = connection.session
             if session is not None and 0 < session.end_ms <= now_ms and not session.mechanism:
                 connection.dispatch = self._before_login
-        self._broker.clock.call_later(SWEEP_MS, self._end_sessions)
 
     # Requests that a connection may send
 

@@ -5,12 +5,11 @@ leader · v13 topic ids (KIP-516) · v15 replica state as a tag · v16 endpoints
 the replica id is ignored. There is no preferred read replica.
 
 While the memory budget is short, responses are small; when it is nearly used up, they are empty. Reads from disk count against the budget from their
-start. A request for many partitions is handled in several turns of the event loop; what it has gathered counts, too.
+start. A request for many partitions is handled in several turns of the event loop; what it has gathered counts, too, and so does its state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -39,6 +38,16 @@ READING_NS_MAX = 2_000_000
 """The turn also ends after this time. A read among thousands of tiny batches takes a millisecond, even if it returns only one."""
 DISK_READS_MAX = 8
 """Disk reads of a request that run or wait at the same time. All clients share one queue, so nobody may fill it."""
+COPIED_BYTES = 64 * 1024
+"""A result up to this size is copied if it would keep more than this alive."""
+PARTITION_BYTES = 400
+"""Memory for each partition of an open request."""
+FEW_PARTITIONS = 40
+"""The state of a request for no more partitions is small, like that of its connection, and is not counted."""
+OPEN_BYTES = 1024 * 1024 * 1024
+"""Limit of the state of all other requests. The real one is usually smaller: a part of the memory budget."""
+WAIT_STEP_MS = 1_000
+"""After each such step of waiting, a request for many partitions gives way if memory is needed."""
 
 _NOT_HERE = ReadResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 _DENIED = ReadResult(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -90,6 +99,9 @@ class FetchHandler:
             except ProtocolError:
                 services.sessions.remove(context.session_id)
                 raise
+        if len(context.partitions) > FEW_PARTITIONS and not self._has_room(len(context.partitions)):
+            self._respond_empty(request, context, body.max_wait_ms)
+            return
         pending = _PendingFetch(services, request, body, context, self._bytes_max)
         sampler = self._sampler
         sampler.countdown -= 1
@@ -97,18 +109,37 @@ class FetchHandler:
             pending.sample = sampler.take("Fetch", request)
         pending.start()
 
+    def _has_room(self, partitions: int) -> bool:
+        """For the state of a request. Beyond the limit, each connection still gets an equal share of it, so that large requests exclude no others."""
+        services = self._services
+        limit_bytes = services.budget.part(OPEN_BYTES)
+        if services.open_fetches.used_bytes < limit_bytes:
+            return True
+        return partitions * PARTITION_BYTES * services.dispatcher.stats.connections <= limit_bytes and not services.budget.nearly_used_up
+
+    def _respond_empty(self, request: Request, context: FetchContext, wait_ms: int) -> None:
+        """There is no room for the request's state. Like a throttled request in Kafka, it gets no partitions, and the client asks again."""
+        session_id, wait_ms = context.session_id, min(max(wait_ms, 1), WAIT_STEP_MS)
+        if not context.incremental:
+            self._services.sessions.remove(session_id)
+            session_id = 0
+        parts, size = encode_fetch_response(request.api_version, 0, session_id, (), throttle_time_ms=1)
+        self._services.wheel.add(wait_ms, partial(request.reply_parts, parts, size))
+
 
 class _PendingFetch:
     """One Fetch request: reads all its partitions (a pass). Below `min_bytes` it waits for a higher high watermark and starts another pass.
 
-    It is also its own timer: the timer wheel calls the object when `max_wait_ms` is over.
+    It is also its own timer: the timer wheel calls the object when `max_wait_ms`, or a step of it, is over.
     Invariants:
     - `_budget`: bytes that the partitions which are not read yet may return in this pass.
     - `_chunks`: buffers in the results of this pass. From CHUNKS_MAX on the response is full, however few bytes it has.
+    - `_pinned`: memory that these results keep alive beyond their own size.
     - `_min_one`: the next partition with data may exceed the limits by one batch, so that a large batch does not block its consumer (KIP-74).
     - `_outstanding`: reads of the running pass without a result, plus one while the pass is being started.
     - It is registered as a waiter of its partitions only between passes. `_interrupted`: records may have arrived during the last one.
     - `_reserved`: bytes of this pass that are counted in the memory budget. `_unreserved`: results from memory that are not counted yet.
+    - `_state_bytes`: counted in the memory budget until the request ends; 0 with few partitions. `_wait_ms`: what is left after the running timer.
     - `_reading`: expected bytes of running disk reads, by position. `_next`: where the pass continues when one ends, -1 = it does not wait for that.
     """
 
@@ -123,6 +154,7 @@ class _PendingFetch:
         "_next",
         "_outstanding",
         "_partitions",
+        "_pinned",
         "_reading",
         "_request",
         "_reserved",
@@ -130,6 +162,7 @@ class _PendingFetch:
         "_services",
         "_slot",
         "_starting",
+        "_state_bytes",
         "_unreserved",
         "_wait_ms",
         "_waiting",
@@ -145,6 +178,8 @@ class _PendingFetch:
         self._context = context
         self._isolated = body.isolation_level == 1
         self._wait_ms = body.max_wait_ms
+        self._expired = body.max_wait_ms <= 0
+        self._state_bytes = 0
         self.bytes_max = max(min(body.max_bytes, limit_bytes), 0)
         self.bytes_min = min(body.min_bytes, self.bytes_max)
         get, get_by_id = services.broker.partitions.get, services.broker.partitions.get_by_id
@@ -155,13 +190,12 @@ class _PendingFetch:
         self._results: list[ReadResult | None] = []
         self._outstanding = 0
         self._starting = -1  # position of the partition whose read is being started
-        self._budget = self._chunks = 0
+        self._budget = self._chunks = self._pinned = 0
         self._min_one = True
         self._interrupted = False
         self._reserved = self._unreserved = 0
         self._reading: dict[int, int] = {}
         self._next = -1
-        self._expired = False
         self._waiting = False
         self._woken = False
         self._slot: set[Expiry] | None = None
@@ -169,6 +203,9 @@ class _PendingFetch:
 
     def start(self) -> None:
         self._request.on_end = self._cancel
+        if len(self._partitions) > FEW_PARTITIONS:
+            self._state_bytes = PARTITION_BYTES * len(self._partitions)
+            self._services.open_fetches.add(self._state_bytes)
         self._pass()
 
     # One pass over all partitions
@@ -176,8 +213,6 @@ class _PendingFetch:
     def _pass(self, start: int = 0) -> None:
         """Read the partitions from position `start` on, at most PARTITIONS_PER_TURN; later turns read the rest."""
         partitions = self._partitions
-        if self._services.authorizer.active:
-            self._check_rights(start)  # each time: an ACL may have been changed while the request was waiting
         memory = self._services.budget
         if start:  # other requests may have taken memory since the last turn
             self._budget = min(self._budget, SHORT_BYTES - self._reserved if memory.short else memory.free_bytes // 2)
@@ -186,12 +221,16 @@ class _PendingFetch:
                 self.sample.reached("wait")
             self._results = [None] * len(partitions)
             self._outstanding = len(partitions) + 1
-            nothing = memory.short and memory.nearly_used_up
-            self._budget = 0 if nothing else min(self.bytes_max, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
-            self._chunks = self._unreserved = 0
-            self._min_one = not nothing
+            self._budget = min(self.bytes_max, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
+            self._chunks = self._unreserved = self._pinned = 0
+            self._min_one = True
             self._interrupted = False
+        if memory.short and memory.nearly_used_up:
+            self._budget, self._min_one = 0, False
+        self._starting = start
         try:
+            if self._services.authorizer.active:
+                self._check_rights(start)  # each time: an ACL may have been changed while the request was waiting
             stop = self._start_reads(start, min(start + PARTITIONS_PER_TURN, len(partitions)))
         except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(error)
@@ -272,11 +311,15 @@ class _PendingFetch:
     def _take(self, place: int, result: ReadResult) -> None:
         if self._results[place] is not None:
             return
+        pinned = _pinned_bytes(result) if result.size else 0
+        if result.size <= COPIED_BYTES < pinned:
+            result, pinned = result._replace(chunks=(b"".join(result.chunks),)), 0
+        self._pinned += pinned
         self._results[place] = result
         if result.size and place == self._starting:
             self._min_one = False
             self._budget -= result.size
-            self._unreserved += result.size
+            self._unreserved += result.size + pinned
         if result.size:
             self._chunks += len(result.chunks)
             if self._chunks >= CHUNKS_MAX:
@@ -284,7 +327,7 @@ class _PendingFetch:
         if place != self._starting:  # it was read from disk
             unexpected = max(result.size - self._reading.pop(place, 0), 0)
             self._budget -= unexpected
-            self._reserve(unexpected)
+            self._reserve(unexpected + pinned)
             if self._next >= 0:
                 self._request.later(partial(self._continue_pass, self._next))
                 self._next = -1
@@ -308,11 +351,11 @@ class _PendingFetch:
                 size += result.size
                 failed |= result.error != 0
         full = 2 * self._chunks >= CHUNKS_MAX  # a read that was cut short may have fewer: not all entries have records
-        if size >= self.bytes_min or full or failed or self._expired or self._wait_ms <= 0 or not self._partitions:
+        if size >= self.bytes_min or full or failed or self._expired or not self._partitions:
             self._respond()
             return
         if self._slot is None:
-            self._slot = self._services.wheel.add(self._wait_ms, self)
+            self._set_timer()
         moved = self._interrupted and self._has_moved()
         if moved and self._available() >= self.bytes_min:
             self._wake()
@@ -371,8 +414,17 @@ class _PendingFetch:
             except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
                 self._request.fail(error)
 
+    def _set_timer(self) -> None:
+        step_ms = min(self._wait_ms, WAIT_STEP_MS) if self._state_bytes else self._wait_ms
+        self._wait_ms -= step_ms
+        self._slot = self._services.wheel.add(step_ms, self)
+
     def __call__(self) -> None:
-        """Timeout: respond with the available records."""
+        """Timeout, or other requests need the memory: respond with the available records."""
+        memory = self._services.budget
+        if self._wait_ms and not memory.short and 2 * self._services.open_fetches.used_bytes < memory.part(OPEN_BYTES):
+            self._set_timer()
+            return
         self._slot = None
         self._expired = True
         self._request.resume(self._end_waiting)
@@ -391,19 +443,23 @@ class _PendingFetch:
         except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(error)
 
-    def _cancel(self) -> None:
+    def _release(self) -> None:
         if self._slot is not None:
             self._slot.discard(self)
             self._slot = None
+        if self._state_bytes:
+            self._services.open_fetches.add(-self._state_bytes)
+            self._state_bytes = 0
+
+    def _cancel(self) -> None:
+        self._release()
         self._stop_waiting()
         self._partitions = []
 
     # The response
 
     def _respond(self) -> None:
-        if self._slot is not None:
-            self._slot.discard(self)
-            self._slot = None
+        self._release()
         request = self._request
         if self.sample is not None:
             self.sample.reached("read")
@@ -416,7 +472,7 @@ class _PendingFetch:
         topics = self._context.select(results)
         endpoints = self._services.endpoints(leaders, request) if leaders and version >= 16 else ()
         parts, size = encode_fetch_response(version, 0, self._context.session_id, topics, endpoints)
-        request.pinned_bytes = _pinned_bytes(self._results)
+        request.pinned_bytes = self._pinned
         request.reply_parts(parts, size)
 
     def _fetched(self, asked: FetchPartition, result: ReadResult, leaders: set[int]) -> FetchedPartition:
@@ -449,15 +505,12 @@ class _PendingFetch:
         )
 
 
-def _pinned_bytes(results: Sequence[ReadResult | None]) -> int:
-    """Memory that the results keep alive beyond their own size: a slice keeps the whole buffer that it was taken from, up to 16 MiB.
+def _pinned_bytes(result: ReadResult) -> int:
+    """Memory that a result with records keeps alive beyond its own size: a slice keeps the whole buffer that it was taken from, up to 16 MiB.
 
-    Only results of one or two chunks are checked. More chunks are whole batches.
+    Only the first and the last chunk are checked. Those between them are whole entries.
     """
-    pinned = 0
-    for result in results:
-        if result is not None and result.size and len(result.chunks) <= 2:
-            for chunk in result.chunks:
-                if isinstance(chunk, memoryview):
-                    pinned += memoryview(chunk.obj).nbytes - chunk.nbytes
-    return pinned
+    first, last = result.chunks[0], result.chunks[-1]
+    head = first.obj if isinstance(first, memoryview) else first
+    tail = last.obj if isinstance(last, memoryview) else last
+    return max(memoryview(head).nbytes + (0 if tail is head else memoryview(tail).nbytes) - result.size, 0)

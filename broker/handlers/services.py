@@ -27,9 +27,21 @@ PARTITION_BYTES_MAX = 300
 
 
 class Services:
-    """Passed to every handler. `dispatcher`: for ApiVersions. `reading`: memory account of disk reads for Fetch."""
+    """Passed to every handler. `dispatcher`: for ApiVersions. Memory accounts of Fetch: `reading` for records, `open_fetches` for its state."""
 
-    __slots__ = ("authentication", "authorizer", "broker", "budget", "dispatcher", "long_responses", "reading", "sampler", "sessions", "wheel")
+    __slots__ = (
+        "authentication",
+        "authorizer",
+        "broker",
+        "budget",
+        "dispatcher",
+        "long_responses",
+        "open_fetches",
+        "reading",
+        "sampler",
+        "sessions",
+        "wheel",
+    )
 
     def __init__(
         self, broker: Broker, dispatcher: Dispatcher, wheel: TimerWheel, sessions: FetchSessionCache, budget: MemoryBudget, sampler: Sampler
@@ -44,6 +56,7 @@ class Services:
         self.authorizer = Authorizer(dispatcher.stats)
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
+        self.open_fetches = budget.account("open fetches")
 
     def topic(self, key: TopicKey) -> TopicImage | None:
         """Find a topic by name or id. `__meta` is not visible to clients."""

@@ -80,9 +80,10 @@ class LoopWatchdog:
         loop_ms, process_ms = 1000 * (loop_s - self._loop_s), 1000 * (process_s - self._process_s)
         self._loop_s, self._process_s = loop_s, process_s
         late_ms = max(self._clock.now_ms() - self._due_ms, self._busiest_ms())
-        self.observe(late_ms, round(loop_ms), round(process_ms), round(1000 * self._collected_s))
+        collector_ms = round(1000 * self._collected_s)
         self._interval_ms = IDLE_TICK_MS if loop_ms < IDLE_SHARE * self._interval_ms else TICK_MS
         self._arrange()
+        self.observe(late_ms, round(loop_ms), round(process_ms), collector_ms)
 
     def _on_collection(self, phase: str, _info: dict[str, int]) -> None:
         """Python begins ("start") or ends a garbage collection. The loop stands still meanwhile, whichever thread collects."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -334,9 +333,13 @@ async def report_level(clock: Clock, machine: MetadataMachine, controller: Contr
         if known is None:
             return  # it was removed
         if term != reported or known.feature_level < registration.feature_level:
-            with suppress(KafkaError):  # no leader, or refused as an older process: `watch_registration` finds out
+            try:
                 await controller.register_broker(registration)
                 reported = term
+            except KafkaError:
+                pass  # no leader, or refused as an older process: `watch_registration` finds out
+            except Exception:
+                logger.exception("unexpected error while the feature level was reported; retrying")
 
 
 class JoinHandler:

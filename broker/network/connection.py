@@ -210,12 +210,12 @@ class Connection(asyncio.BufferedProtocol):
     def reading(self) -> bool:
         return self._reading
 
-    def waits_for_client(self) -> tuple[int, int]:
-        """(bytes held because the client neither reads its responses nor completes its request, a number that changes as it does so)."""
+    def waits_for_client(self) -> tuple[int, int, int]:
+        """(bytes held for unread responses, bytes held for an incomplete request, a number that changes as the client reads or sends)."""
         transport = self._transport
         unread = transport.get_write_buffer_size() if transport is not None else 0
         ready_bytes, filled = (self._frame.ready_bytes, self._frame.filled) if self._frame is not None else (0, 0)
-        return (self._unsent_bytes if unread else 0) + ready_bytes, self._passed_bytes + filled - unread
+        return self._unsent_bytes if unread else 0, ready_bytes, self._passed_bytes + filled - unread
 
     def abort(self, reason: str) -> None:
         """Close at once and drop unsent responses."""
@@ -536,7 +536,7 @@ class Connection(asyncio.BufferedProtocol):
         if frame is not None:
             stop = frame.filled == frame.ready_bytes and frame.step_bytes() > listener.budget.free_bytes
         else:
-            stop = listener.budget.short and held > listener.share_bytes
+            stop = listener.budget.short and held - self._waiting_bytes > listener.share_bytes  # waiting frames are released only by handling them
         if stop:
             if not self.blocked & blocked_by.MEMORY:
                 self.blocked |= blocked_by.MEMORY
@@ -567,7 +567,9 @@ class Connection(asyncio.BufferedProtocol):
         transport = self._transport
         if transport is None:
             return
-        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self._waiting_bytes < self._listener.limits.waiting_bytes
+        listener = self._listener
+        limit_bytes = min(listener.limits.waiting_bytes, listener.share_bytes) if listener.budget.short else listener.limits.waiting_bytes
+        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self._waiting_bytes < limit_bytes
         if self.produces and (self._waiting or self.blocked & blocked_by.EXCLUSIVE):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
         if wanted == self._reading:

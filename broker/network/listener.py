@@ -221,10 +221,10 @@ class KafkaListener:
 
     def _sweep(self) -> None:
         if self._sweeping:
+            self._clock.call_later(SWEEP_MS, self._sweep)  # first, so that an error does not end the sweeps
             self.sweep()
             if self._tls is not None:
                 self._tls[0].refresh()
-            self._clock.call_later(SWEEP_MS, self._sweep)
 
     def _memory_changed(self, short: bool) -> None:
         self.receive_view = self._receive_buffer[:SHORT_RECEIVE_BYTES] if short else self._receive_buffer

@@ -1,8 +1,8 @@
 """Limits the memory of client connections while the node's memory budget is short.
 
 At once, connections that hold more than their share are not read (`Connection.update_memory`). After GRACE_TICKS, connections whose clients neither
-read their responses nor complete a request are closed, the largest first, until the budget is no longer short. A connection is never closed for
-memory that it holds because this node has not responded yet.
+read their responses nor complete a request are closed, the largest first, until the budget is no longer short. So are those that hold memory in or
+behind a request that waits for long: clients choose that time. A connection is never closed because its Produce requests are not answered yet.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ TICK_MS = 1_000
 GRACE_TICKS = 3
 SLOWEST_SHARE = 32
 """A client that reads or sends less than 1/32 of the held bytes per tick counts as stuck."""
+WAITING_TICKS = 5
+"""A connection that waits for a response counts as stuck only after so many ticks."""
 SHARE_BYTES_MIN = 16 * 1024
 MIB = 1024 * 1024
 
@@ -35,7 +37,7 @@ class MemoryLimiter:
         self._clock = clock
         self._watching = False
         self._ticks = 0
-        self._moved: dict[Connection, int] = {}
+        self._moved: dict[Connection, tuple[int, int]] = {}  # position at the last tick, and ticks without progress
 
     @property
     def share_bytes(self) -> int:
@@ -56,10 +58,14 @@ class MemoryLimiter:
             connection.update_memory()
 
     def _tick(self) -> None:
-        self._update_connections()
         budget = self._budget
+        try:
+            self._update_connections()
+        finally:
+            self._watching = budget.short
+            if budget.short:
+                self._clock.call_later(TICK_MS, self._tick)
         if not budget.short:
-            self._watching = False
             self._moved.clear()
             if budget.lasting:
                 budget.lasting = False
@@ -78,20 +84,23 @@ class MemoryLimiter:
                 self.share_bytes // 1024,
             )
         self._close_stuck()
-        self._clock.call_later(TICK_MS, self._tick)
 
     def _close_stuck(self) -> None:
         before, self._moved = self._moved, {}
         share = self.share_bytes
         stuck: list[tuple[int, Connection]] = []
         for connection in self._connections:
-            held, position = connection.waits_for_client()
+            unread, incomplete, position = connection.waits_for_client()
+            waits = connection.blocked & blocked_by.EXCLUSIVE
+            held = connection.held_bytes if waits else unread + incomplete
             if held <= share:
                 continue
-            self._moved[connection] = position
-            if connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and connection.partial_frame_bytes > held // 2:
+            last, still = before.get(connection, (position, -1))
+            still = still + 1 if abs(position - last) < held // SLOWEST_SHARE else 0
+            self._moved[connection] = position, still
+            if not waits and connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and incomplete > unread:
                 continue  # the client cannot send the rest now
-            if connection in before and abs(position - before[connection]) < held // SLOWEST_SHARE:
+            if still >= (WAITING_TICKS if waits and unread <= share else 1):
                 stuck.append((held, connection))
         if self._ticks <= GRACE_TICKS:
             return
@@ -100,7 +109,8 @@ class MemoryLimiter:
             if too_much <= 0:
                 return
             too_much -= held
-            connection.abort(f"the memory budget is short, and {held} bytes wait for this client to read its responses or complete its request")
+            why = "does not read its responses, does not complete its request, or has sent one that waits for long"
+            connection.abort(f"the memory budget is short, and this client holds {held} bytes: it {why}")
 
 
 def _size(item: tuple[int, Connection]) -> int:

@@ -172,7 +172,7 @@ class Node:
         self.health.replacement = replacement
         self._movement.loads = Loads(member.replicas.by_id)
         self._spreading = Spreading(base, self.health, self._movement)
-        self._tasks = Housekeeping(base.clock, (runner.run, replacement.run, DeletedTopics(base, self.health).run), base.failure.fail)
+        self._tasks = Housekeeping(base.clock, (), base.failure.fail, (runner.run, replacement.run, DeletedTopics(base, self.health).run))
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         base.tasks.spawn(joining.report_level(member))

@@ -140,14 +140,14 @@ class Reader:
             else:
                 try:
                     result, reached = self._gather((*head, *job.entries), *wanted)
+                    self._keep_rest(job.entries[-1], reached)
+                    if not result.size:
+                        self._found_nothing(result, reached, wanted, done)
+                        return
                 except Exception:
                     done(self._result(ErrorCode.KAFKA_STORAGE_ERROR))  # exceptions are only logged here, so the client needs a response
                     raise
-                self._keep_rest(job.entries[-1], reached)
-                if result.size:
-                    done(result)
-                else:
-                    self._found_nothing(result, reached, wanted, done)
+                done(result)
 
         self._appender.group.read(job, finish)
 

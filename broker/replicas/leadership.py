@@ -73,7 +73,9 @@ class Leadership:
             return
         fit: list[Displaced] = []
         partitions = 0
-        for topic in image.topics.values() if self._may_move_leaders(image, alive) else ():
+        seen = image.topics, self._leaders.version, alive
+        looks = self._may_move_leaders(seen)
+        for topic in image.topics.values() if looks else ():
             for partition in topic.partitions:
                 partitions += 1
                 if not partitions % PARTITIONS_PER_TURN:
@@ -81,19 +83,22 @@ class Leadership:
                 leader, _ = self._leaders.leader_of(partition.group_id)
                 if found := displaced(topic, partition, leader, self._leaders.isr_of(partition.group_id), alive):
                     fit.append(found)
-        for count, step in enumerate(self._reconciler.plan_leaders(now_ms, fit, partitions), 1):
+        steps = self._reconciler.plan_leaders(now_ms, fit, partitions)
+        if looks:
+            self._seen = seen  # only now: after an error, the check is repeated
+        for count, step in enumerate(steps, 1):
             if not meta.serving:
                 return
             self.carry_out(step)
             if not count % TRANSFERS_PER_TURN:
                 yield
 
-    def _may_move_leaders(self, image: MetadataImage, alive: frozenset[int]) -> bool:
+    def _may_move_leaders(self, now: tuple[object, int, frozenset[int]]) -> bool:
         """False if leaderships stay where they are, or if all preferred leaders led and nothing has changed."""
         if self._settings.get("auto.leader.rebalance.enable") is False:
             return False
-        seen, self._seen = self._seen, (image.topics, self._leaders.version, alive)
-        return self._reconciler.waiting or seen is None or seen[0] is not image.topics or seen[1:] != self._seen[1:]
+        seen = self._seen
+        return self._reconciler.waiting or seen is None or seen[0] is not now[0] or seen[1:] != now[1:]
 
     def carry_out(self, step: Step) -> None:
         """Execute one step, or ask the leader of its group to."""

@@ -139,7 +139,11 @@ class Retention:
             found = expired(segments, start, end, config, self._wall_time_ms())
         if found is not None:
             self._proposed.add(partition.group_id)
-            partition.advance_log_start(found.offset, partial(self._on_deleted, partition, found, start))
+            try:
+                partition.advance_log_start(found.offset, partial(self._on_deleted, partition, found, start))
+            except Exception:
+                self._proposed.discard(partition.group_id)
+                raise
 
     def _on_deleted(self, partition: Partition, deletion: Deletion, start: int, error: ErrorCode, log_start_offset: int) -> None:
         self._proposed.discard(partition.group_id)

@@ -27,6 +27,7 @@ log = logging.getLogger("chronik_cluster")
 GROUPS_PER_TURN = 200
 PAUSE_MS = 10
 RETRY_MS = 1_000
+ERROR_PAUSE_MS = 60_000
 TRIES = 60
 """A segment that cannot be read for another reason than damage is skipped after this many tries."""
 SAVE_INTERVAL_MS = 60_000
@@ -196,14 +197,25 @@ class Scrubbing:
         self._partitions = partitions
         self._left = sorted((group_id for group_id in partitions if group_id.hex() >= progress.group), reverse=True)
         self._index = progress.next_index if self._left and self._left[-1].hex() == progress.group else 0
-        self._next()
+        self._try(self._next)
+
+    def _try(self, work: Callable[[], None]) -> None:
+        """Run one part of the round. After an unexpected error, the round goes on later with the same segment."""
+        try:
+            work()
+        except Exception:
+            self._later(ERROR_PAUSE_MS, self._next)
+            raise
+
+    def _later(self, delay_ms: int, work: Callable[[], None]) -> None:
+        self._clock.call_later(delay_ms, partial(self._try, work))
 
     def _next(self) -> None:
         """Check the next segment, or end the round."""
         for _ in range(GROUPS_PER_TURN):
             if not self._left:
-                self._running = False
                 self._file.save(Progress("", 0, self._file.progress.began_ms, self._wall_time_ms()))
+                self._running = False
                 return
             partition = self._partitions.get(self._left[-1])
             job = None if partition is None or partition.group.log.quarantined else partition.group.log.check_job(self._index)
@@ -212,11 +224,11 @@ class Scrubbing:
                 return
             self._left.pop()
             self._index = 0
-        self._clock.call_later(PAUSE_MS, self._next)
+        self._later(PAUSE_MS, self._next)
 
     def _step(self, partition: Partition, job: CheckJob) -> None:
         step = Step(job)
-        partition.group.read(step, partial(self._stepped, partition, job, step))
+        partition.group.read(step, lambda error: self._try(partial(self._stepped, partition, job, step, error)))
 
     def _stepped(self, partition: Partition, job: CheckJob, step: Step, error: BaseException | None) -> None:
         damage = step.damage
@@ -234,10 +246,10 @@ class Scrubbing:
             log.error("%s: an old segment is damaged; the replica is rebuilt when the others are in sync: %s", name, damage)
         pause_ms = max(PAUSE_MS, 1000 * job.step_bytes // self._limits.bytes_per_second)
         if damage is None and not job.ended:
-            self._clock.call_later(pause_ms, partial(self._step, partition, job))
+            self._later(pause_ms, partial(self._step, partition, job))
             return
         self._advance(job)
-        self._clock.call_later(pause_ms, self._next)
+        self._later(pause_ms, self._next)
 
     def _advance(self, job: CheckJob) -> None:
         job.close()
@@ -255,7 +267,7 @@ class Scrubbing:
             log.warning("%s was not checked for damage: %s", job.path, error)
             self._advance(job)
         job.close()
-        self._clock.call_later(RETRY_MS, self._next)
+        self._later(RETRY_MS, self._next)
 
     def _needs(self, partition: Partition, index: int, path: str) -> bool:
         """Whether the partition still exists, and the segment is still part of its log."""

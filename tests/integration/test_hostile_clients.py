@@ -116,7 +116,7 @@ def test_responses_that_the_client_does_not_read(single: ProcessCluster) -> None
         client.sendall(data)
     wait_until("memory to be short", lambda: metric(node, "chronik_memory_short_total") > 0)
     honest(node)
-    wait_until("the first to be closed", lambda: "to read its responses" in node.log.read_text())
+    wait_until("the first to be closed", lambda: "does not read its responses" in node.log.read_text())
     honest(node)
     for client in clients:
         client.close()

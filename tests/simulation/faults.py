@@ -298,7 +298,10 @@ class Faults:
         self.cluster.restart(node)
         if not node.up or not self.active:
             return
-        if damage:
+        if damage and self.random.random() < 0.5:
+            with suppress(AssertionError, OSError):  # it is in no journal file any more, or another fault makes reads fail
+                damage_flush(node.files, node.store.flushed_number)
+        elif damage:
             self._damage(node, [path for path in node.files.paths() if path.startswith("data/journal/")])
         if after_us:
             self._later(1, after_us, lambda: self._crash(node))

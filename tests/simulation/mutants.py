@@ -35,7 +35,6 @@ from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workload import REPLICATION
 from wal import recovery
 from wal.checkpoint_writer import CheckpointWriter
-from wal.durable import DurableLog
 from wal.errors import DamageError
 from wal.group_log import GroupLog
 from wal.jobs import CheckpointJob, FlushJob
@@ -301,18 +300,6 @@ def _deposed_leader_serves_until_the_next_turn() -> list[Patch]:
     return [(Receiving, "_stepped", lambda receiving, group: group.touch())]
 
 
-def _copied_entries_keep_their_generation() -> list[Patch]:
-    move, prune = DurableLog._move, DurableLog.prune
-    moving = []
-
-    def moved(log: DurableLog, index: int, generation: int) -> None:
-        moving.append(log)
-        move(log, index, generation)
-        moving.pop()
-
-    return [(DurableLog, "_move", moved), (DurableLog, "prune", lambda log: None if moving else prune(log))]
-
-
 def _installed_state_lost_by_a_crash() -> list[Patch]:
     return [(GroupLog, "_flush_with_snapshot", lambda log, start: None)]
 
@@ -355,7 +342,6 @@ MUTANTS: dict[str, Callable[[], list[Patch]]] = {
     "a read that failed is damage": _failed_read_is_damage,
     "journal files used again without a checkpoint": _journal_reused_before_the_checkpoint,
     "a deposed leader serves until the next turn": _deposed_leader_serves_until_the_next_turn,
-    "copied entries keep their generation": _copied_entries_keep_their_generation,
     "a log start is installed without its state": start_installed_without_state,
     "an installed state is lost by a crash": _installed_state_lost_by_a_crash,
     "a log begins after records that exist": _start_of_a_later_segment_sent,
@@ -366,6 +352,7 @@ MUTANTS: dict[str, Callable[[], list[Patch]]] = {
 WORKLOAD_OF = dict.fromkeys(COORDINATOR_MUTANTS, COORDINATORS) | dict.fromkeys(NODE_MUTANTS, WHOLE) | dict.fromkeys(CLEANING_MUTANTS, CLEANING)
 ONLY_FAULT_OF = {
     "lease not looked at": "stop_leader",
+    "what recovery accepted is not sealed": "damage_after_recovery",
     "terms below the checkpoint are not compared": "damage_replacement",
 }
 

@@ -283,8 +283,8 @@ class GroupsMachine:
         self._clock.call_later(self._config.retention_check_ms, lambda: self._expire_offsets() if self._leadership == leadership else None)
 
     def _expire_offsets(self) -> None:
-        self._for_all(lambda group_id: self.offsets.expire(group_id, self._wall_time_ms()))
         self._schedule_expiry()
+        self._for_all(lambda group_id: self.offsets.expire(group_id, self._wall_time_ms()))
 
     def _for_all(self, run: Callable[[str], Outcome[None]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""

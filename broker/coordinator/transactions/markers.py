@@ -199,7 +199,11 @@ class MarkerSender:
         self._timer = False
         deliveries, self._later = self._later, []
         for delivery in deliveries:
-            self._route(delivery)
+            try:
+                self._route(delivery)
+            except Exception:  # otherwise the transactions of the others would stay open
+                log.exception("unexpected error while a transaction marker was sent; retrying")
+                self._retry_later(delivery)
 
     def _check_topic(self, topic: str, delivery: _Delivery) -> None:
         """Handle a partition that is missing in our metadata. The metadata may be old: only the controller knows whether the topic is deleted."""

@@ -128,6 +128,17 @@ class LogCleaner:
 
     def start(self, done: Callable[[int], None]) -> None:
         self._done = done
+        self._try(self._scan)
+
+    def _try(self, work: Callable[[], None]) -> None:
+        """An unexpected error ends the pass. Otherwise the node would wait for it for ever, and compact no other log."""
+        try:
+            work()
+        except Exception as error:
+            self._fail(error)
+            raise
+
+    def _scan(self) -> None:
         first = next(segment for segment in self._segments if segment.end_offset > self._scan_offset)
         end_offset = self._segments[-1].end_offset
         self._run(self._work.scan(self._partition.group.log, first.first_index, self._stop_index, end_offset), self._scanned)
@@ -139,7 +150,7 @@ class LogCleaner:
             if error is not None:
                 self._fail(error)
             elif step.ended:
-                then()
+                self._try(then)
             else:
                 self._clock.call_later(self._work.pause_ms, partial(self._run, steps, then))
 

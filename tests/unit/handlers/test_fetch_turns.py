@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
-from broker.handlers.fetch import PARTITIONS_PER_TURN, READING_NS_MAX
+from broker.errors import ErrorCode
+from broker.handlers.fetch import COPIED_BYTES, PARTITION_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX, WAIT_STEP_MS
 from broker.network.connection import AROUND_NS
 from broker.network.turns import TURN_NS
-from broker.partition.api import CHUNKS_MAX
+from broker.partition.api import CHUNKS_MAX, ReadResult
 from broker.protocol._generated.fetch import FetchResponse
-from tests.unit.handlers.fakes import World, decode_answer
+from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.test_fetch import flat, log, put, request
 
 
@@ -42,10 +45,66 @@ def test_requests_of_several_turns_together_stay_within_the_memory_budget(world:
         for read in reads:
             read()
         most = max(most, budget.used_bytes)
-        world.clock.turn()
+        world.clock.advance(1)
     sizes = [len(answer) for client in clients for answer in client.answers()]
     assert len(sizes) == len(clients) and sum(sizes) < 2 * budget.limit_bytes
     assert budget.limit_bytes // 2 < most < 1.1 * budget.limit_bytes and not budget.used_bytes
+
+
+def test_a_later_turn_reads_nothing_if_the_budget_is_used_up_by_then(world: World) -> None:
+    put(log(world), b"a")
+    client = world.client()
+    sent = client.send(1, 8, request(*[("events", 1, 0)] * PARTITIONS_PER_TURN, ("events", 0, 0)).encode(8))
+    world.services.budget.account("others").add(world.services.budget.limit_bytes)
+    assert flat(decode_answer(*client.answers(), sent, FetchResponse, 8))[-1] == ("events", 0, 0, b"")
+
+
+@pytest.mark.parametrize("size", [100, 2 * COPIED_BYTES])
+def test_a_part_of_a_large_entry_is_copied_or_counted_in_full(world: World, monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    """A response of 9 KB took 500 MB."""
+    partition, entry = log(world), bytes(7 << 20)
+    partition.from_disk = True
+    monkeypatch.setattr(type(partition), "_read", lambda *_: ReadResult(ErrorCode.NONE, [b"a", b"b", memoryview(entry)[:size]], size + 2))
+    references = sys.getrefcount(entry)
+    world.client().send(1, 8, request(*[("events", 0, 0)] * 2).encode(8))
+    partition.disk.pop(0)()
+    partition.disk.clear()
+    assert world.services.reading.used_bytes >= len(entry) if size > COPIED_BYTES else sys.getrefcount(entry) == references
+
+
+def test_an_error_in_a_later_turn_releases_what_was_gathered(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    put(log(world), bytes(10_000))
+    client = world.client()
+    client.send(1, 8, request(*[("events", 0, 0)] * 2 * PARTITIONS_PER_TURN).encode(8))
+    monkeypatch.setattr(world.services, "authorizer", SimpleNamespace(active=True))
+    assert client.answers() and not world.services.reading.used_bytes and not world.services.open_fetches.used_bytes
+
+
+def waiting(world: World, partitions: int, wait_ms: int = 2**31 - 1) -> tuple[Client, int]:
+    client = world.client()
+    sent = client.send(1, 8, request(*[("events", 0, 0)] * partitions, max_wait_ms=wait_ms).encode(8))
+    world.clock.turn()
+    return client, sent
+
+
+def test_a_request_for_many_partitions_waits_as_long_as_it_asks_for(world: World) -> None:
+    client, _ = waiting(world, 100, 3_500)
+    world.clock.advance(3_490)
+    assert not client.answers() and world.services.open_fetches.used_bytes == 100 * PARTITION_BYTES
+    world.clock.advance(100)
+    assert client.answers() and not world.services.open_fetches.used_bytes
+
+
+def test_the_state_of_waiting_requests_is_limited_and_excludes_no_smaller_ones(world: World) -> None:
+    """900 requests of 24 KB took 300 MB."""
+    world.services.budget.limit_bytes = 8 * 10 * 1_000 * PARTITION_BYTES
+    large = [waiting(world, 1_000) for _ in range(30)]
+    assert world.services.open_fetches.used_bytes < 12 * 1_000 * PARTITION_BYTES
+    small = waiting(world, 100, 500)
+    world.clock.advance(WAIT_STEP_MS + 100)
+    answers = [(answer, sent) for client, sent in (*large, small) for answer in client.answers()]
+    sizes = [len(flat(decode_answer(answer, sent, FetchResponse, 8))) for answer, sent in answers]
+    assert sizes.count(1_000) >= 5 and sizes[-21:] == [0] * 20 + [100]
 
 
 def test_a_record_that_arrives_between_two_turns_is_returned_at_the_timeout_if_it_is_too_small(world: World) -> None:

@@ -252,13 +252,14 @@ def test_a_producer_that_completes_each_request_is_not_closed() -> None:
         server.clock.turn()
 
 
-def test_a_producer_that_is_paused_in_the_middle_of_a_request_is_not_closed() -> None:
+@pytest.mark.parametrize("arrived", [60_000, 600_000])
+def test_a_producer_that_is_paused_in_the_middle_of_a_request_is_not_closed(arrived: int) -> None:
     server, client = short_because_of_the_log()
     data = client.frame(PRODUCE, 1, bytes(MIB))
     send_while_read(client, data)
     server.requests[-1].reply(b"")
     server.clock.turn()
-    send_while_read(client, data[:600_000])
+    send_while_read(client, data[:arrived])
     client.connection.pressure_changed(True)
     server.clock.advance(8_000)
     assert client.transport.paused and not server.stats.connections_closed_slow
@@ -272,3 +273,45 @@ def test_a_stuck_producer_is_closed_although_producers_are_often_paused() -> Non
         client.connection.pressure_changed(second % 2 == 0)
         server.clock.advance(1_000)
     assert server.stats.connections_closed_slow
+
+
+@pytest.mark.parametrize("requests", ["one long one", "many short ones"])
+def test_a_client_cannot_keep_a_large_request_behind_requests_that_wait(requests: str) -> None:
+    """Two such connections took the whole budget, and all fetches were empty for as long as the client liked."""
+    server = Bounded(64 * MIB)
+    client = server.client()
+    send_while_read(client, client.frame(FETCH, 1, b"") * 20 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    assert server.budget.short
+    for _ in range(8):
+        server.clock.advance(1_000)
+        if requests == "many short ones":
+            server.requests[-1].reply(b"")
+            server.clock.turn()
+    assert client.transport.aborted
+
+
+def test_a_producer_whose_records_wait_some_seconds_behind_another_request_is_not_closed() -> None:
+    server, client = short_because_of_the_log()
+    server.clock.advance(10_000)
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(MIB)))
+    server.clock.advance(4_000)
+    server.requests[-1].reply(b"")
+    server.clock.advance(60_000)
+    assert not client.transport.closing
+
+
+def test_received_requests_are_handled_although_they_make_the_budget_short() -> None:
+    """They waited for memory that only they could release."""
+    server = Bounded(64 * MIB)
+    client = server.client()
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    server.requests[0].reply(b"")
+    server.clock.turn()
+    assert len(server.bodies[-1]) == 50 * MIB
+
+
+def test_only_a_share_of_waiting_requests_is_read_while_the_budget_is_short() -> None:
+    server = Bounded()
+    server.budget.account("log").set(7 * MIB)
+    client, *_ = (server.client() for _ in range(200))
+    assert send_while_read(client, client.frame(FETCH, 1, bytes(1_000)) * 200) < 64 * 1024
