@@ -81,7 +81,6 @@ EFFECTS = (
     "file_lost_blocks",
     "file_open_errors",
     "file_read_errors",
-    "rebuilt",
     "snapshots",
     "snapshot_installed",
     "allocated",
@@ -137,7 +136,9 @@ def test_same_seed_same_trace_in_every_process() -> None:
     assert len(found) == 1
 
 
-@pytest.mark.parametrize(("fault", "effect"), [("stop_leader", "suspected"), ("damage_replacement", "truncation_damaged")])
+@pytest.mark.parametrize(
+    ("fault", "effect"), [("stop_leader", "suspected"), ("damage_replacement", "truncation_damaged"), ("damage_after_recovery", "rebuilt")]
+)
 def test_faults_that_others_would_interrupt(fault: str, effect: str) -> None:
     assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in range(30))
 

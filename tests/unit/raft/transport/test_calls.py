@@ -83,8 +83,11 @@ async def test_a_failed_call_reports_whether_it_may_have_been_executed(make_node
     await two.network.stop()
     with pytest.raises(UnreachableError, match="unreachable for echo") as gone:
         await one.network.call(two.address, "echo", b"", 5000)
-    # The first call may use the breaking connection; then its result is unknown. A refused connection proves that it was not executed.
-    if gone.value.unknown:
+    # The first calls may use the breaking connection; then their result is unknown. A refused connection proves that it was not executed.
+    for _ in range(100):
+        if not gone.value.unknown:
+            break
+        await asyncio.sleep(0.05)
         with pytest.raises(UnreachableError) as gone:
             await one.network.call(two.address, "echo", b"", 5000)
     assert not gone.value.unknown
