@@ -179,10 +179,13 @@ class Elections:
         """The term, role or leader of a group that we do not lead has changed: stop following the former leader, and arm the election timer."""
         if group.core.role == Role.FOLLOWER:
             self._context.electing.pop(group.group_id, None)
-        if group.followed is not None and node_of(group.core.leader) != group.followed.node:
-            self.give_up_leader(group)
+        self.give_up_former_leader(group)
         if group.followed is None and not self._timers.is_armed(group.group_id, TimerKind.ELECTION):
             self.arm(group)
+
+    def give_up_former_leader(self, group: RaftGroup) -> None:
+        if group.followed is not None and node_of(group.core.leader) != group.followed.node:
+            self.give_up_leader(group)
 
     def give_up_leader(self, group: RaftGroup) -> None:
         """Stop following the leader and notify it, so that our responses to its heartbeats no longer count for this group."""

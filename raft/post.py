@@ -80,6 +80,8 @@ class Post:
             return
         lane = Lane.CONTROL if kind in CONTROL_TYPES else Lane.DATA
         if kind in ANSWERS:
+            if kind == MessageType.HEARTBEAT_RESPONSE and not message.reject and group.followed is not peer:
+                return  # it has waited, and we have given up this leader meanwhile: its lease must not count on us
             if peer.into[lane]:
                 peer.answers[lane].append((group.group_id, message))
         elif peer.out[lane]:

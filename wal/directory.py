@@ -143,7 +143,8 @@ def _make_directory(fs: FileSystem, directory: str, path: str) -> int:
     try:
         for name in ("journal", "wal", "trash"):
             fs.mkdir(f"{directory}/{name}")
-        write_checkpoint(fs, directory, Checkpoint(1, 1, 0, 0, 0, [], [], CHECKPOINT_VERSION))
+        for sequence in (0, 1):  # one may be damaged
+            write_checkpoint(fs, directory, Checkpoint(sequence, 1, 0, 0, 0, [], [], CHECKPOINT_VERSION))
         salt = int.from_bytes(fs.random_bytes(8), "little") | 1
         _write_format(fs, path, salt)
     except OSError as error:

@@ -45,9 +45,9 @@ PARTITION_BYTES = 400
 FEW_PARTITIONS = 40
 """The state of a request for no more partitions is small, like that of its connection, and is not counted."""
 OPEN_BYTES = 1024 * 1024 * 1024
-"""Limit of the state of all other requests. The real one is usually smaller: a part of the memory budget."""
-WAIT_STEP_MS = 1_000
-"""After each such step of waiting, a request for many partitions gives way if memory is needed."""
+"""Limit of the state of all other requests. The real one is usually smaller: a part of the memory budget. Those that wait get half."""
+NO_ROOM_MS = 200
+"""A request without room for its state gets an empty response after this time."""
 
 _NOT_HERE = ReadResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 _DENIED = ReadResult(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -100,7 +100,7 @@ class FetchHandler:
                 services.sessions.remove(context.session_id)
                 raise
         if len(context.partitions) > FEW_PARTITIONS and not self._has_room(len(context.partitions)):
-            self._respond_empty(request, context, body.max_wait_ms)
+            self._respond_empty(request, context)
             return
         pending = _PendingFetch(services, request, body, context, self._bytes_max)
         sampler = self._sampler
@@ -117,20 +117,20 @@ class FetchHandler:
             return True
         return partitions * PARTITION_BYTES * services.dispatcher.stats.connections <= limit_bytes and not services.budget.nearly_used_up
 
-    def _respond_empty(self, request: Request, context: FetchContext, wait_ms: int) -> None:
+    def _respond_empty(self, request: Request, context: FetchContext) -> None:
         """There is no room for the request's state. Like a throttled request in Kafka, it gets no partitions, and the client asks again."""
-        session_id, wait_ms = context.session_id, min(max(wait_ms, 1), WAIT_STEP_MS)
+        session_id = context.session_id
         if not context.incremental:
             self._services.sessions.remove(session_id)
             session_id = 0
         parts, size = encode_fetch_response(request.api_version, 0, session_id, (), throttle_time_ms=1)
-        self._services.wheel.add(wait_ms, partial(request.reply_parts, parts, size))
+        self._services.wheel.add(NO_ROOM_MS, partial(request.reply_parts, parts, size))
 
 
 class _PendingFetch:
     """One Fetch request: reads all its partitions (a pass). Below `min_bytes` it waits for a higher high watermark and starts another pass.
 
-    It is also its own timer: the timer wheel calls the object when `max_wait_ms`, or a step of it, is over.
+    It is also its own timer: the timer wheel calls the object when `max_wait_ms` is over.
     Invariants:
     - `_budget`: bytes that the partitions which are not read yet may return in this pass.
     - `_chunks`: buffers in the results of this pass. From CHUNKS_MAX on the response is full, however few bytes it has.
@@ -139,7 +139,7 @@ class _PendingFetch:
     - `_outstanding`: reads of the running pass without a result, plus one while the pass is being started.
     - It is registered as a waiter of its partitions only between passes. `_interrupted`: records may have arrived during the last one.
     - `_reserved`: bytes of this pass that are counted in the memory budget. `_unreserved`: results from memory that are not counted yet.
-    - `_state_bytes`: counted in the memory budget until the request ends; 0 with few partitions. `_wait_ms`: what is left after the running timer.
+    - `_state_bytes`: counted in the memory budget until the request ends; 0 with few partitions.
     - `_reading`: expected bytes of running disk reads, by position. `_next`: where the pass continues when one ends, -1 = it does not wait for that.
     """
 
@@ -354,8 +354,11 @@ class _PendingFetch:
         if size >= self.bytes_min or full or failed or self._expired or not self._partitions:
             self._respond()
             return
+        if self._state_bytes and 2 * self._services.open_fetches.used_bytes > self._services.budget.part(OPEN_BYTES):
+            self._respond(0 if size else min(self._wait_ms, NO_ROOM_MS))  # the other half is for requests that find records
+            return
         if self._slot is None:
-            self._set_timer()
+            self._slot = self._services.wheel.add(self._wait_ms, self)
         moved = self._interrupted and self._has_moved()
         if moved and self._available() >= self.bytes_min:
             self._wake()
@@ -414,17 +417,8 @@ class _PendingFetch:
             except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
                 self._request.fail(error)
 
-    def _set_timer(self) -> None:
-        step_ms = min(self._wait_ms, WAIT_STEP_MS) if self._state_bytes else self._wait_ms
-        self._wait_ms -= step_ms
-        self._slot = self._services.wheel.add(step_ms, self)
-
     def __call__(self) -> None:
-        """Timeout, or other requests need the memory: respond with the available records."""
-        memory = self._services.budget
-        if self._wait_ms and not memory.short and 2 * self._services.open_fetches.used_bytes < memory.part(OPEN_BYTES):
-            self._set_timer()
-            return
+        """Timeout: respond with the available records."""
         self._slot = None
         self._expired = True
         self._request.resume(self._end_waiting)
@@ -458,7 +452,7 @@ class _PendingFetch:
 
     # The response
 
-    def _respond(self) -> None:
+    def _respond(self, delay_ms: int = 0) -> None:
         self._release()
         request = self._request
         if self.sample is not None:
@@ -473,7 +467,11 @@ class _PendingFetch:
         endpoints = self._services.endpoints(leaders, request) if leaders and version >= 16 else ()
         parts, size = encode_fetch_response(version, 0, self._context.session_id, topics, endpoints)
         request.pinned_bytes = self._pinned
-        request.reply_parts(parts, size)
+        if delay_ms:
+            request.on_end = None  # it would keep this object
+            self._services.wheel.add(delay_ms, partial(request.reply_parts, parts, size))
+        else:
+            request.reply_parts(parts, size)
 
     def _fetched(self, asked: FetchPartition, result: ReadResult, leaders: set[int]) -> FetchedPartition:
         error = result.error

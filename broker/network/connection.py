@@ -518,7 +518,7 @@ class Connection(asyncio.BufferedProtocol):
     def update_memory(self) -> None:
         """Report the held memory to the budget; pause reading while the budget is short and this connection holds more than its share.
 
-        The rest of a partly received request is read as long as there is any room, because only a complete request can be handled and released.
+        Only a handled request is released: so the rest of a partly received one is read while there is room, and received ones block nothing.
         """
         transport = self._transport
         if self._unsent_bytes and (transport is None or not transport.get_write_buffer_size()):
@@ -536,7 +536,7 @@ class Connection(asyncio.BufferedProtocol):
         if frame is not None:
             stop = frame.filled == frame.ready_bytes and frame.step_bytes() > listener.budget.free_bytes
         else:
-            stop = listener.budget.short and held - self._waiting_bytes > listener.share_bytes  # waiting frames are released only by handling them
+            stop = listener.budget.short and held - self._waiting_bytes - len(self._head) > listener.share_bytes
         if stop:
             if not self.blocked & blocked_by.MEMORY:
                 self.blocked |= blocked_by.MEMORY

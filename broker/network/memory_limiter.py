@@ -12,6 +12,7 @@ import logging
 from broker.memory import MemoryBudget
 from broker.network import blocked_by
 from broker.network.connection import Connection
+from broker.network.request import PRODUCE_KEY
 from raft.api import Clock
 
 log = logging.getLogger("chronik_server")
@@ -92,7 +93,7 @@ class MemoryLimiter:
         for connection in self._connections:
             unread, incomplete, position = connection.waits_for_client()
             waits = connection.blocked & blocked_by.EXCLUSIVE
-            held = connection.held_bytes if waits else unread + incomplete
+            held = _held_by_choice(connection) if waits else unread + incomplete
             if held <= share:
                 continue
             last, still = before.get(connection, (position, -1))
@@ -111,6 +112,11 @@ class MemoryLimiter:
             too_much -= held
             why = "does not read its responses, does not complete its request, or has sent one that waits for long"
             connection.abort(f"the memory budget is short, and this client holds {held} bytes: it {why}")
+
+
+def _held_by_choice(connection: Connection) -> int:
+    """All memory of the connection except its unanswered Produce requests, which wait for this node."""
+    return connection.held_bytes - sum(request.size for request in connection.slots if request.route.key == PRODUCE_KEY and not request.done)
 
 
 def _size(item: tuple[int, Connection]) -> int:

@@ -21,6 +21,7 @@ class DiskFaults:
         self.cluster = cluster
         self.random = Random(f"{cluster.seed}/disks")
         self.active = True
+        self._damaged_checkpoints: set[str] = set()
 
     def start(self) -> None:
         self.cluster.victim = self.random.choice([0, *self.cluster.nodes])
@@ -66,7 +67,12 @@ class DiskFaults:
         process.crash("random")
         process.mend_disk()
         paths = [path for path in process.files.paths() if kind_of(path) in ("journal", "checkpoint")]
-        harm(process.files, choose(process.files, paths, self.random)[1], self.random, {})
+        if any(path in self._damaged_checkpoints for path in paths):  # without any checkpoint, a node refuses to start
+            paths = [path for path in paths if kind_of(path) == "journal"]
+        path = choose(process.files, paths, self.random)[1]
+        if kind_of(path) == "checkpoint":
+            self._damaged_checkpoints.add(path)
+        harm(process.files, path, self.random, {})
         self.cluster.scheduler.at(self.random.randrange(10_000, 2 * SECOND_US), process.start)
 
     def heal(self) -> None:

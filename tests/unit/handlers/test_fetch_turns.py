@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers.fetch import COPIED_BYTES, PARTITION_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX, WAIT_STEP_MS
+from broker.handlers.fetch import COPIED_BYTES, NO_ROOM_MS, PARTITION_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX
 from broker.network.connection import AROUND_NS
 from broker.network.turns import TURN_NS
 from broker.partition.api import CHUNKS_MAX, ReadResult
@@ -45,7 +45,7 @@ def test_requests_of_several_turns_together_stay_within_the_memory_budget(world:
         for read in reads:
             read()
         most = max(most, budget.used_bytes)
-        world.clock.advance(1)
+        world.clock.advance(2)
     sizes = [len(answer) for client in clients for answer in client.answers()]
     assert len(sizes) == len(clients) and sum(sizes) < 2 * budget.limit_bytes
     assert budget.limit_bytes // 2 < most < 1.1 * budget.limit_bytes and not budget.used_bytes
@@ -80,31 +80,40 @@ def test_an_error_in_a_later_turn_releases_what_was_gathered(world: World, monke
     assert client.answers() and not world.services.reading.used_bytes and not world.services.open_fetches.used_bytes
 
 
-def waiting(world: World, partitions: int, wait_ms: int = 2**31 - 1) -> tuple[Client, int]:
+def ask_for(world: World, partitions: int, index: int = 1) -> tuple[Client, int]:
     client = world.client()
-    sent = client.send(1, 8, request(*[("events", 0, 0)] * partitions, max_wait_ms=wait_ms).encode(8))
-    world.clock.turn()
-    return client, sent
+    return client, client.send(1, 8, request(*[("events", index, 0)] * partitions, max_wait_ms=2**31 - 1).encode(8))
 
 
-def test_a_request_for_many_partitions_waits_as_long_as_it_asks_for(world: World) -> None:
-    client, _ = waiting(world, 100, 3_500)
-    world.clock.advance(3_490)
-    assert not client.answers() and world.services.open_fetches.used_bytes == 100 * PARTITION_BYTES
-    world.clock.advance(100)
-    assert client.answers() and not world.services.open_fetches.used_bytes
+def partitions_in_responses(asked: list[tuple[Client, int]]) -> list[int]:
+    return [len(flat(decode_answer(answer, sent, FetchResponse, 8))) for client, sent in asked for answer in client.answers()]
 
 
-def test_the_state_of_waiting_requests_is_limited_and_excludes_no_smaller_ones(world: World) -> None:
-    """900 requests of 24 KB took 300 MB."""
+def test_requests_that_wait_leave_room_for_the_state_of_those_that_find_records(world: World) -> None:
+    """900 waiting requests of 24 KB took 300 MB."""
     world.services.budget.limit_bytes = 8 * 10 * 1_000 * PARTITION_BYTES
-    large = [waiting(world, 1_000) for _ in range(30)]
-    assert world.services.open_fetches.used_bytes < 12 * 1_000 * PARTITION_BYTES
-    small = waiting(world, 100, 500)
-    world.clock.advance(WAIT_STEP_MS + 100)
-    answers = [(answer, sent) for client, sent in (*large, small) for answer in client.answers()]
-    sizes = [len(flat(decode_answer(answer, sent, FetchResponse, 8))) for answer, sent in answers]
-    assert sizes.count(1_000) >= 5 and sizes[-21:] == [0] * 20 + [100]
+    idle = []
+    for _ in range(30):
+        idle.append(ask_for(world, 1_000))
+        world.clock.turn()
+    assert world.services.open_fetches.used_bytes == 5 * 1_000 * PARTITION_BYTES and not partitions_in_responses(idle)
+    put(log(world), b"a")
+    assert partitions_in_responses([ask_for(world, 1_000, 0)]) == [1_000]
+    world.clock.advance(NO_ROOM_MS + 10)
+    assert partitions_in_responses(idle) == [1_000] * 25
+    for client, _ in idle:
+        client.connection.connection_lost(None)
+    assert not world.services.open_fetches.used_bytes
+
+
+def test_the_state_of_requests_that_read_is_limited_and_excludes_no_smaller_ones(world: World) -> None:
+    world.services.budget.limit_bytes = 8 * 10 * 1_000 * PARTITION_BYTES
+    put(log(world), b"a")
+    log(world).from_disk = True
+    asked = [ask_for(world, partitions, 0) for partitions in (*[1_000] * 30, 100)]
+    assert world.services.open_fetches.used_bytes == 10_100 * PARTITION_BYTES
+    world.clock.advance(NO_ROOM_MS + 10)
+    assert partitions_in_responses(asked) == [0] * 20
 
 
 def test_a_record_that_arrives_between_two_turns_is_returned_at_the_timeout_if_it_is_too_small(world: World) -> None:

@@ -172,6 +172,15 @@ def test_under_memory_pressure_only_clients_that_do_not_read_are_closed(caplog: 
     assert len([text for text in texts if "read its responses" in text]) == 1
 
 
+def test_a_connection_is_not_closed_for_records_ahead_of_a_request_that_waits() -> None:
+    server, client = short_because_of_the_log()
+    server.budget.account("log").set(0)
+    send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB)) + client.frame(FETCH, 1, b""))
+    server.budget.account("log").set(49 * MIB)
+    server.clock.advance(60_000)
+    assert len(server.requests) == 2 and not client.transport.closing
+
+
 def test_a_connection_is_not_closed_for_requests_that_the_node_has_not_handled() -> None:
     server = Bounded()
     client = server.client()
@@ -315,3 +324,12 @@ def test_only_a_share_of_waiting_requests_is_read_while_the_budget_is_short() ->
     server.budget.account("log").set(7 * MIB)
     client, *_ = (server.client() for _ in range(200))
     assert send_while_read(client, client.frame(FETCH, 1, bytes(1_000)) * 200) < 64 * 1024
+
+
+def test_small_requests_that_were_received_together_are_handled_while_the_budget_is_short() -> None:
+    server = Bounded()
+    client, *_ = (server.client() for _ in range(200))
+    client.feed(client.frame(METADATA, 1, b"") * 3_000)
+    server.budget.account("log").set(7 * MIB)
+    client.connection.update_memory()
+    assert len(client.answers()) == 3_000

@@ -304,6 +304,20 @@ class TestPromises:
         stage.settle()
         assert (stage.core.term, stage.core.leader, stage.core.vote) == (1, 2, 0)
 
+    def test_an_agreement_that_has_waited_for_its_fsync_is_not_sent_after_the_leader_was_given_up(self, stage: Stage) -> None:
+        stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+        stage.turn()
+        stage.clock_until(lambda: stage.group.followed is None, 2_000)
+        stage.settle()
+        assert [line for line in stage.sent_to(2) if "HEARTBEAT_RESPONSE" in line] == ["1->2 HEARTBEAT_RESPONSE term=1 reject"]
+
+    def test_the_leader_is_notified_of_a_vote_for_another_without_waiting_for_the_turn_of_the_group(self, stage: Stage) -> None:
+        """With hundreds of busy groups, the response to its next heartbeat is sent before that turn."""
+        stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+        stage.settle()
+        stage.receive(3, DEPOSED)
+        assert [message.reject for _, message in stage.driver.peers[2].answers[Lane.CONTROL]] == [True]
+
     def test_a_vote_does_not_wait_for_entries_without_room_in_the_journal(self) -> None:
         """A flush contains all hard states, but may leave entries for the next one. The vote is durable after it."""
         stage = Stage(wal=WalSettings(journal_file_bytes=32 << 10, flush_entries_max=1, reserve_bytes=0, segment_piece_bytes=4096))

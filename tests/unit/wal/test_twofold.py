@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.unit.wal.helpers import open_store
+from tests.unit.wal.helpers import GROUP, add, flush, new_store, open_store
 from wal.directory import read_salt
 from wal.errors import DataDirectoryError
 from wal.memory_filesystem import MemoryFileSystem
@@ -56,3 +56,14 @@ def test_two_damaged_format_files_are_refused() -> None:
     fs.flip_bit("/d/format.copy", 25)
     with pytest.raises(DataDirectoryError, match=r"format is damaged: .*; /d/format.copy is damaged: its checksum is wrong"):
         open_store(fs)
+
+
+@pytest.mark.parametrize("damaged", [0, 1])
+def test_a_new_directory_survives_a_damaged_checkpoint(damaged: int) -> None:
+    fs, store, log = new_store()
+    add(log, 3)
+    flush(store)
+    fs.crash(Random(1), "none")
+    fs.flip_bit(sorted(path for path in fs.paths() if "checkpoint_" in path)[damaged], 20)
+    log = open_store(fs).groups[GROUP]
+    assert (log.last_index, log.quarantined) == (3, "")
