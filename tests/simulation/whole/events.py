@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from broker.metadata.image import MetadataImage, PartitionImage
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
+from wal.entry import META_GROUP
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster
@@ -207,8 +208,12 @@ class Events:
             self.quiet_until_us = self.cluster.scheduler.now_us + QUIET_US
             self._replace_when_settled()
 
+    def _meta_can_lose_a_voter(self) -> bool:
+        """Not for a moment after an earlier replacement: the new node is still a learner."""
+        return all(len(process.groups[META_GROUP].core.membership.voters) >= 3 for process in self._joined() if process.up)
+
     def _replace_when_settled(self) -> None:
-        if self.cluster.why_not_settled():
+        if self.cluster.why_not_settled() or not self._meta_can_lose_a_voter():
             if self.active and self.cluster.scheduler.now_us < self.quiet_until_us:
                 self._later(200_000, 300_000, self._replace_when_settled)
             return
