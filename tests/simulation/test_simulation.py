@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.cluster import Result, run_seed
+from tests.simulation.cluster import Cluster, Result, run_seed
 from tests.simulation.mutants import hunt
 from tests.simulation.regressions import REGRESSIONS
 from tests.simulation.run import run_caught
@@ -140,7 +140,8 @@ def test_same_seed_same_trace_in_every_process() -> None:
     ("fault", "effect"), [("stop_leader", "suspected"), ("damage_replacement", "truncation_damaged"), ("damage_after_recovery", "rebuilt")]
 )
 def test_faults_that_others_would_interrupt(fault: str, effect: str) -> None:
-    assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in range(30))
+    seeds = (seed for seed in range(15, 100) if Cluster(seed).victim)  # in the others, no files are damaged
+    assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in seeds)
 
 
 QUICK_MUTANTS = (
