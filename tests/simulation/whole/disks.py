@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING
 from tests.harm import choose, harm, kind_of
 from tests.simulation.scheduler import SECOND_US
 from wal.entry import META_GROUP
+from wal.filesystem import FileSystem, read_file
+from wal.journal import BlockKind
+from wal.recovery import scan_file
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster
@@ -64,6 +67,7 @@ class DiskFaults:
         meta = process.groups[META_GROUP]
         if len(meta.core.membership.voters) < 3 or meta.changing_membership:
             return
+        flushed = process.store.flushed_number
         process.crash("random")
         process.mend_disk()
         paths = [path for path in process.files.paths() if kind_of(path) in ("journal", "checkpoint")]
@@ -72,10 +76,25 @@ class DiskFaults:
         path = choose(process.files, paths, self.random)[1]
         if kind_of(path) == "checkpoint":
             self._damaged_checkpoints.add(path)
-        harm(process.files, path, self.random, {})
+        position, unsealed = unsealed_flush(process.files, path, flushed)
+        if harm(process.files, path, self.random, {}) != "cut short" and unsealed:
+            file = process.files.open(path, write=True)
+            file.pwrite(unsealed, position)  # damage there looks exactly like a flush that the power failure has interrupted
+            file.fdatasync()
+            file.close()
         self.cluster.scheduler.at(self.random.randrange(10_000, 2 * SECOND_US), process.start)
 
     def heal(self) -> None:
         self.active = False
         for process in self.cluster.nodes.values():
             process.mend_disk()
+
+
+def unsealed_flush(files: FileSystem, path: str, flushed: int) -> tuple[int, bytes]:
+    """Position and bytes of the last flush in the file, if it has the number `flushed` and no block follows it there."""
+    data = read_file(files, path)
+    blocks = scan_file(memoryview(data), path, 0, 0) if kind_of(path) == "journal" else []
+    if not blocks or blocks[-1].header.number != flushed or blocks[-1].header.kind != BlockKind.FLUSH:
+        return 0, b""
+    position = blocks[-1].position
+    return position, bytes(data[position : position + blocks[-1].header.length])
