@@ -184,7 +184,7 @@ class Receiving:
         """The group's core has received something: check the group in the next turn."""
         if group.serving and group.core.role != Role.LEADER:
             self._elections.role_changed(group)  # a deposed leader stops serving at once, because requests may arrive before the next turn
-        elif group.core.changed:
+        elif group.core.leader != group.known_leader or group.core.term != group.known_term:
             self._elections.give_up_former_leader(group)  # at once, too: the response to its next heartbeat may be sent before this group's turn
         context = self._context
         context.touched[group.group_id] = None  # like `Context.touch`; inlined, because this runs for each message

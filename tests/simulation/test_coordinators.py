@@ -87,7 +87,7 @@ def test_regressions(seed: int) -> None:
 
 def test_same_seed_same_trace_in_every_process() -> None:
     program = (
-        "from tests.simulation.cluster import run_seed; r = run_seed(7, 'coordinators'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
+        "from tests.simulation.cluster import run_seed; r = run_seed(8, 'coordinators'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
     )
     found = set()
     for hash_seed in ("1", "2"):
