@@ -150,8 +150,15 @@ class ConfluentReader:
 
     def offsets_for_time(self, timestamp_ms: int) -> dict[int, int | None]:
         asked = [TopicPartition(self._reading.topic, partition, timestamp_ms) for partition in self._owned]
-        found = patiently(lambda: self.consumer.offsets_for_times(asked, 2))
-        return {one.partition: one.offset if one.offset >= 0 else None for one in found}
+
+        def look_up() -> dict[int, int | None]:
+            found = self.consumer.offsets_for_times(asked, 2)
+            for one in found:
+                if one.error is not None:  # its offset is still the timestamp
+                    raise KafkaException(one.error)
+            return {one.partition: one.offset if one.offset >= 0 else None for one in found}
+
+        return patiently(look_up)
 
     def rewind(self) -> None:
         mine = [TopicPartition(self._reading.topic, partition) for partition in self._owned]
