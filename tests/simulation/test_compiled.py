@@ -21,7 +21,7 @@ for workload in WORKLOADS:
         result = run_seed(seed, workload)
         print(seed, result.fingerprint, result.events, sorted(result.counts.items()))
 """
-SEEDS = ("17", "27")
+SEEDS = ("7", "17", "27")
 ROOT = Path(__file__).parents[2]
 
 

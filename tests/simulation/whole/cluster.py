@@ -62,6 +62,8 @@ class NodeInvariants(Invariants):
             if node.up and group_id not in node.groups:
                 self.durability.on_closed(node, self._forget(node, group_id), group_id[:16] in node.image.deleting)
         for group_id, group in node.groups.items():
+            if group.serving:
+                self._leases.look(node, group)
             core = group.core
             mark = (core.term, core.role, core.commit_index, group.applied_index, group.serving, group.log.quarantined)
             before = self._looked.get((node.id, group_id))
