@@ -126,7 +126,7 @@ class Elections:
         """Notify the peer before we respond to its next heartbeat, so that the response does not count for this group."""
         if peer.into[Lane.CONTROL]:
             core = group.core
-            notice = Message(MessageType.HEARTBEAT_RESPONSE, core.replica, group.replica_on(peer.node), core.term, reject=True)
+            notice = Message(MessageType.HEARTBEAT_RESPONSE, core.replica, group.followed_replica, core.term, reject=True)
             peer.answers[Lane.CONTROL].append((group.group_id, notice))
 
     def peer_refused(self, peer: Peer) -> None:

@@ -65,6 +65,7 @@ class RaftGroup:
         "dirty_after_commit",
         "eager_commit",
         "followed",
+        "followed_replica",
         "fresh",
         "group_id",
         "known_leader",
@@ -118,6 +119,7 @@ class RaftGroup:
         self.preferred = False  # new group, and this replica is its preferred leader: campaign without waiting
         self.fresh = log_.last_index == 0 and log_.hard_state.term == 0
         self.followed: Peer | None = None  # its heartbeats replace the election timer
+        self.followed_replica = 0  # the leader on that peer; our configuration may not name it yet
         self.orphaned_by: Peer | None = None
         self.uncommitted: list[tuple[int, int]] = []  # (index, bytes) of our proposals that are not known to be committed
         self.contact_ms = NEVER  # when the last message of the current leader arrived

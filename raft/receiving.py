@@ -146,9 +146,11 @@ class Receiving:
             if kind in LEADER_SAYS:
                 if core.leader == message.sender and core.term == message.term:
                     group.contact_ms = self._context.clock.now_ms()
-                    if group.followed is not peer and kind == MessageType.HEARTBEAT:
-                        elections.unfollow(group)
-                        elections.follow(group, peer)
+                    if kind == MessageType.HEARTBEAT:
+                        group.followed_replica = message.sender
+                        if group.followed is not peer:
+                            elections.unfollow(group)
+                            elections.follow(group, peer)
                     elif group.followed is None:
                         elections.arm(group)
             elif kind == MessageType.VOTE and core.vote == message.sender and core.term == message.term:

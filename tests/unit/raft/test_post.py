@@ -9,6 +9,7 @@ import pytest
 from raft.api import Lane
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
+from raft.core.replica_id import replica_of
 from raft.wire import Batch, NodeIdentity, encode_batch
 from tests.unit.raft.stage import CLUSTER, GROUP, Machine, Stage
 from wal.entry import Buffer, Entry, EntryKind, group_id
@@ -162,6 +163,19 @@ def test_a_silent_leader_is_notified_before_the_response_to_its_late_heartbeats(
     deposed leader, whose lease starts at the sending time, then served a read from its old state."""
     stage.advance(1_600)  # no heartbeat of node 2 for longer than the election timeout, but its session is open
     assert_notified_before_the_response_to_a_late_heartbeat(stage)
+
+
+def test_the_notice_reaches_a_leader_that_our_log_does_not_name_yet(stage: Stage) -> None:
+    """A replica on a new disk discards messages for the first disk of its node, and would keep its lease."""
+    leader = replica_of(2, 1)
+    announcement = Message(MessageType.HEARTBEAT, leader, 1, TERM + 1)
+    data = b"".join(encode_batch(NodeIdentity(CLUSTER, 2, 1), Batch([(OTHER, announcement)], 1)))
+    stage.driver.on_request(2, Lane.CONTROL, memoryview(data))
+    stage.settle()
+    stage.network.sent.clear()
+    stage.advance(1_600)
+    sent = [message for batch in stage.batches(2) for group, message in batch.messages if group == OTHER]
+    assert [message.receiver for message in sent if message.type == MessageType.HEARTBEAT_RESPONSE and message.reject] == [leader]
 
 
 def beat_of(stage: Stage, node: int) -> None:
