@@ -24,8 +24,9 @@ REBALANCE_AFTER_MS = 5_000
 COORDINATOR_REBALANCE_AFTER_MS = 60_000
 """The same for internal topics. Moving their partitions moves coordinators, and groups that are rejoining after a failure would have to start
 again."""
-REBALANCE_PAUSE_MS = 30_000
-"""Pause of a group after a leadership transfer was requested."""
+REBALANCE_PAUSE_MS, REBALANCE_PAUSE_MS_MAX = 30_000, 960_000
+"""Pause of a group after a leadership transfer was requested. It doubles while the preferred leader does not win, for example because it cannot open
+connections: each attempt leaves the partition without a leader for a second."""
 TRANSFERS_PER_PLAN_MIN, TRANSFERS_PER_PLAN_MAX = 4, 250
 PARTITIONS_PER_TRANSFER = 40
 """Between these limits a plan moves one in so many leaderships. A third of all return in 14 plans."""
@@ -232,11 +233,12 @@ class Reconciler:
     """Plans for the whole cluster. Runs on the leader of `__meta` about once per second. Remembers since when brokers are dead and preferred leaders
     in sync."""
 
-    __slots__ = ("_dead_since_ms", "_fit_since_ms", "_transfer_after_ms")
+    __slots__ = ("_dead_since_ms", "_fit_since_ms", "_pauses", "_transfer_after_ms")
 
     def __init__(self) -> None:
         self._dead_since_ms: dict[int, int] = {}
         self._fit_since_ms: dict[GroupId, int] = {}
+        self._pauses: dict[GroupId, tuple[int, int]] = {}  # of transfers that have not succeeded: (pause, its end)
         self._transfer_after_ms: dict[GroupId, int] = {}
 
     def plan_meta(self, now_ms: int, image: MetadataImage, view: GroupView, alive: frozenset[int]) -> Step | None:
@@ -254,6 +256,10 @@ class Reconciler:
         """Do not return the leadership of these groups to their preferred leaders before `until_ms`."""
         self._transfer_after_ms.update(dict.fromkeys(groups, until_ms))
 
+    def forget_failures(self, group: GroupId) -> None:
+        """The preferred leader has won, or is down and may be repaired: the shortest pause applies again."""
+        self._pauses.pop(group, None)
+
     def plan_leaders(self, now_ms: int, fit: Sequence[Displaced], partitions: int) -> list[Step]:
         """Return leadership to the preferred leaders, a few partitions at a time, longest waiting first.
 
@@ -261,10 +267,13 @@ class Reconciler:
         """
         self._fit_since_ms = since_ms = {one.group: self._fit_since_ms.get(one.group, now_ms) for one in fit}
         self._transfer_after_ms = {group: at_ms for group, at_ms in self._transfer_after_ms.items() if at_ms > now_ms}
-        ready = [
-            (since_ms[one.group], one) for one in fit if now_ms - since_ms[one.group] >= one.after_ms and one.group not in self._transfer_after_ms
-        ]
+        self._pauses = pauses = {group: pause for group, pause in self._pauses.items() if now_ms - pause[1] < REBALANCE_PAUSE_MS_MAX}
+        held = self._transfer_after_ms.keys() | {group for group, (_, end_ms) in pauses.items() if end_ms > now_ms}
+        ready = [(since_ms[one.group], one) for one in fit if now_ms - since_ms[one.group] >= one.after_ms and one.group not in held]
         count = min(max(partitions // PARTITIONS_PER_TRANSFER, TRANSFERS_PER_PLAN_MIN), TRANSFERS_PER_PLAN_MAX)
         chosen = [one for _, one in heapq.nsmallest(count, ready)]
         self.hold((one.group for one in chosen), now_ms + REBALANCE_PAUSE_MS)
+        for one in chosen:
+            pause_ms = min(2 * pauses[one.group][0], REBALANCE_PAUSE_MS_MAX) if one.group in pauses else REBALANCE_PAUSE_MS
+            pauses[one.group] = pause_ms, now_ms + pause_ms
         return [TransferLeader(one.group, one.leader, one.preferred, "preferred leader is back") for one in chosen]

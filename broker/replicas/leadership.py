@@ -81,7 +81,9 @@ class Leadership:
                 if not partitions % PARTITIONS_PER_TURN:
                     yield
                 leader, _ = self._leaders.leader_of(partition.group_id)
-                if found := displaced(topic, partition, leader, self._leaders.isr_of(partition.group_id), alive):
+                if leader == partition.replicas[0] or partition.replicas[0] not in alive:
+                    self._reconciler.forget_failures(partition.group_id)
+                elif found := displaced(topic, partition, leader, self._leaders.isr_of(partition.group_id), alive):
                     fit.append(found)
         steps = self._reconciler.plan_leaders(now_ms, fit, partitions)
         if looks:

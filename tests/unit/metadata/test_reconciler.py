@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from broker.metadata.image import MetadataImage
 from broker.metadata.reconciler import (
     COORDINATOR_REBALANCE_AFTER_MS,
@@ -220,6 +222,22 @@ def test_leadership_returns_to_the_preferred_leader_after_a_delay() -> None:
     assert step == TransferLeader(G, 1, 2, "preferred leader is back")
     assert transfers_of(reconciler, REBALANCE_AFTER_MS + 1, image, state, ALL) == []
     assert transfers_of(reconciler, REBALANCE_AFTER_MS + REBALANCE_PAUSE_MS, image, state, ALL) == [step]
+
+
+def test_the_pause_doubles_until_the_preferred_leader_has_won() -> None:
+    reconciler, image, state = Reconciler(), spread(1), leads(1, 1, (1, 2, 3))
+
+    def pauses_s(start_s: int, end_s: int) -> list[int]:
+        times_s = []
+        for now_s in range(start_s, end_s):
+            if transfers_of(reconciler, 1_000 * now_s, image, state, ALL):
+                times_s.append(now_s)
+                transfers_of(reconciler, 1_000 * now_s, image, {}, ALL)  # the failed election
+        return [later - earlier for earlier, later in pairwise(times_s)]
+
+    assert pauses_s(0, 3_000) == [30, 60, 120, 240, 480, 960, 960]
+    reconciler.forget_failures(G)
+    assert pauses_s(3_000, 3_150) == [30, 60]
 
 
 def test_coordinator_partitions_move_after_a_longer_delay() -> None:

@@ -68,3 +68,20 @@ def test_preferred_leaders_wait_while_many_groups_have_none_but_not_for_ever(mon
     assert steps == []
     list(leadership.reconcile(ELECTIONS_FIRST_MS + REBALANCE_AFTER_MS))
     assert [step.target for step in steps] == [2]
+
+
+def test_a_transfer_that_has_succeeded_does_not_lengthen_the_next_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    image, steps = image_of(*brokers(2), TopicCreated("t", topic_id(1), (PartitionSpec((2, 1)),))), []
+    driver: Any = SimpleNamespace(groups={META_GROUP: SimpleNamespace(serving=True)}, elections=SimpleNamespace(busy=False))
+    leaders: Any = SimpleNamespace(leader_of=lambda _: (leaders.leader, 1), isr_of=lambda _: (1, 2), version=0, leader=1)
+    monkeypatch.setattr("broker.replicas.leadership.alive_nodes", lambda _: frozenset((1, 2)))
+    monkeypatch.setattr("broker.replicas.leadership.view_of", lambda _: SimpleNamespace(changing=True))
+    monkeypatch.setattr(Leadership, "carry_out", lambda _, step: steps.append(step))
+    nothing: Any = None
+    leadership = Leadership(driver, leaders, lambda: image, {}, nothing, nothing)
+    for now_ms in range(0, 100_000, 1_000):
+        before = len(steps)
+        list(leadership.reconcile(now_ms))
+        leaders.leader = 2 if len(steps) > before else 1  # it wins, and loses the partition again
+        leaders.version += 1
+    assert len(steps) == 4, "every 30 s"
