@@ -90,7 +90,7 @@ class Connection(asyncio.BufferedProtocol):
     - `_waiting`: frames to dispatch, each with the time when it was received; empty unless `blocked`.
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
     - `_unsent_bytes`: bytes written since the socket's write buffer was last empty.
-    - `_passed_bytes`: large requests received and responses written so far. It shows that a client is not stuck.
+    - `_received_bytes`, `_passed_bytes`: bytes received, and responses written so far. They show that a client is not stuck.
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
     - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
@@ -109,13 +109,13 @@ class Connection(asyncio.BufferedProtocol):
         "_out_bytes",
         "_passed_bytes",
         "_reading",
+        "_received_bytes",
         "_transport",
         "_turn_scheduled",
         "_unsent_bytes",
         "_unsplit_ns",
         "_used_until_ns",
         "_waiting",
-        "_waiting_bytes",
         "administrative",
         "blocked",
         "dispatch",
@@ -132,6 +132,7 @@ class Connection(asyncio.BufferedProtocol):
         "slots",
         "steady",
         "turn_ns",
+        "waiting_bytes",
     )
 
     def __init__(self, listener: Listener) -> None:
@@ -144,10 +145,9 @@ class Connection(asyncio.BufferedProtocol):
         self._head = b""
         self._largest_frame = 0
         self._waiting: deque[tuple[Buffer, int]] = deque()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         self._out: list[Buffer] = []
-        self._out_bytes = 0
-        self._unsent_bytes = self._unsplit_ns = self._passed_bytes = 0
+        self._out_bytes = self._unsent_bytes = self._unsplit_ns = self._passed_bytes = self._received_bytes = 0
         self.held_bytes = 0
         self._turn_scheduled = False
         self._dispatching = False
@@ -210,12 +210,12 @@ class Connection(asyncio.BufferedProtocol):
     def reading(self) -> bool:
         return self._reading
 
-    def waits_for_client(self) -> tuple[int, int, int]:
-        """(bytes held for unread responses, bytes held for an incomplete request, a number that changes as the client reads or sends)."""
+    def waits_for_client(self) -> tuple[int, int, int, int]:
+        """Bytes held for unread responses and for an incomplete request; bytes that the client has sent and read so far."""
         transport = self._transport
         unread = transport.get_write_buffer_size() if transport is not None else 0
-        ready_bytes, filled = (self._frame.ready_bytes, self._frame.filled) if self._frame is not None else (0, 0)
-        return self._unsent_bytes if unread else 0, ready_bytes, self._passed_bytes + filled - unread
+        incomplete = self._frame.ready_bytes if self._frame is not None else 0
+        return self._unsent_bytes if unread else 0, incomplete, self._received_bytes, self._passed_bytes - unread
 
     def abort(self, reason: str) -> None:
         """Close at once and drop unsent responses."""
@@ -237,7 +237,7 @@ class Connection(asyncio.BufferedProtocol):
         """Graceful stop: accept no further requests, respond to those in flight."""
         self.blocked |= blocked_by.CLOSING
         self._waiting.clear()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         self._update_reading()
 
     def refuse(self, reason: str) -> None:
@@ -257,6 +257,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.blocked & blocked_by.CLOSING:
             return
         self._listener.stats.bytes_in += nbytes
+        self._received_bytes += nbytes
         self._deadlines.active = True
         self.turn_ns = 0
         self._dispatching = True
@@ -288,7 +289,6 @@ class Connection(asyncio.BufferedProtocol):
         self._frame = None
         self._deadlines.partial_since_ms = -1
         self._largest_frame = max(self._largest_frame, frame.length)
-        self._passed_bytes += frame.length
         buffer = frame.buffer
         self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
 
@@ -350,7 +350,7 @@ class Connection(asyncio.BufferedProtocol):
             self._wait_if_full(frame)
         if self.blocked:
             self._waiting.append((frame, time.perf_counter_ns()))
-            self._waiting_bytes += len(frame)
+            self.waiting_bytes += len(frame)
         else:
             self.dispatch(self, frame)
 
@@ -475,7 +475,7 @@ class Connection(asyncio.BufferedProtocol):
                 if self.blocked:
                     break
                 frame, self.received_ns = waiting.popleft()
-                self._waiting_bytes -= len(frame)
+                self.waiting_bytes -= len(frame)
                 self.dispatch(self, frame)
             if self._unsplit_ns and not self.blocked:
                 self.received_ns, self._unsplit_ns = self._unsplit_ns, 0
@@ -513,7 +513,7 @@ class Connection(asyncio.BufferedProtocol):
     def _memory_bytes(self) -> int:
         """Memory that the connection holds."""
         frame = self._frame
-        return self.in_flight_bytes + self._waiting_bytes + self._unsent_bytes + len(self._head) + (frame.ready_bytes if frame is not None else 0)
+        return self.in_flight_bytes + self.waiting_bytes + self._unsent_bytes + len(self._head) + (frame.ready_bytes if frame is not None else 0)
 
     def update_memory(self) -> None:
         """Report the held memory to the budget; pause reading while the budget is short and this connection holds more than its share.
@@ -536,7 +536,7 @@ class Connection(asyncio.BufferedProtocol):
         if frame is not None:
             stop = frame.filled == frame.ready_bytes and frame.step_bytes() > listener.budget.free_bytes
         else:
-            stop = listener.budget.short and held - self._waiting_bytes - len(self._head) > listener.share_bytes
+            stop = listener.budget.short and held - self.waiting_bytes - len(self._head) > listener.share_bytes
         if stop:
             if not self.blocked & blocked_by.MEMORY:
                 self.blocked |= blocked_by.MEMORY
@@ -569,7 +569,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         listener = self._listener
         limit_bytes = min(listener.limits.waiting_bytes, listener.share_bytes) if listener.budget.short else listener.limits.waiting_bytes
-        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self._waiting_bytes < limit_bytes
+        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self.waiting_bytes < limit_bytes
         if self.produces and (self._waiting or self.blocked & blocked_by.EXCLUSIVE):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
         if wanted == self._reading:

@@ -91,17 +91,20 @@ class MemoryLimiter:
         share = self.share_bytes
         stuck: list[tuple[int, Connection]] = []
         for connection in self._connections:
-            unread, incomplete, position = connection.waits_for_client()
+            unread, incomplete, sent, read = connection.waits_for_client()
             waits = connection.blocked & blocked_by.EXCLUSIVE
-            held = _held_by_choice(connection) if waits else unread + incomplete
+            delays = waits or (unread and connection.blocked & (blocked_by.WRITE | blocked_by.MEMORY))  # the client holds up its next request
+            held = _held_by_choice(connection) if delays else unread + incomplete
             if held <= share:
                 continue
+            queued = delays and connection.waiting_bytes + incomplete > share
+            position = sent if queued else sent + read  # responses release nothing of what waits behind them
             last, still = before.get(connection, (position, -1))
             still = still + 1 if abs(position - last) < held // SLOWEST_SHARE else 0
             self._moved[connection] = position, still
             if not waits and connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and incomplete > unread:
                 continue  # the client cannot send the rest now
-            if still >= (WAITING_TICKS if waits and unread <= share else 1):
+            if still >= (WAITING_TICKS if delays and (queued or unread <= share) else 1):
                 stuck.append((held, connection))
         if self._ticks <= GRACE_TICKS:
             return

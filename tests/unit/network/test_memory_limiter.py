@@ -333,3 +333,65 @@ def test_small_requests_that_were_received_together_are_handled_while_the_budget
     server.budget.account("log").set(7 * MIB)
     client.connection.update_memory()
     assert len(client.answers()) == 3_000
+
+
+def test_a_client_cannot_keep_a_large_request_behind_a_response_that_it_does_not_read() -> None:
+    server = Bounded(64 * MIB)
+    client = server.client()
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(56 * MIB)))
+    client.transport.unread_bytes = 2 * MIB
+    client.connection.pause_writing()
+    server.requests[0].reply_parts([bytes(2 * MIB)], 2 * MIB)
+    server.clock.turn()
+    assert server.budget.nearly_used_up
+    for _ in range(60):
+        server.clock.advance(1_000)
+    assert client.transport.aborted
+
+
+def test_responses_are_no_progress_for_a_large_request_that_still_waits() -> None:
+    server = Bounded(64 * MIB)
+    client = server.client()
+    send_while_read(client, client.frame(FETCH, 1, b"") * 20 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    for _ in range(15):
+        for _ in range(4):
+            server.clock.advance(1_000)
+        if client.transport.aborted:
+            break
+        assert server.budget.short
+        server.requests[-1].reply(bytes(2 * MIB))
+        server.clock.turn()
+    assert client.transport.aborted
+
+
+def test_reading_a_small_response_slowly_does_not_keep_a_large_request() -> None:
+    server = Bounded(64 * MIB)
+    for _ in range(100):
+        server.client()  # a share is 160 KiB
+    client = server.client()
+    send_while_read(client, client.frame(FETCH, 1, b"") * 2 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    client.transport.unread_bytes = 900_000
+    server.requests[0].reply(bytes(900_000))
+    server.clock.turn()
+    for _ in range(15):
+        server.clock.advance(1_000)
+        client.transport.unread_bytes -= 40_000
+    assert client.transport.aborted
+
+
+def test_a_client_that_keeps_fetching_and_producing_is_not_closed() -> None:
+    """At each tick, a Produce of the same size waits behind a Fetch."""
+    server = Bounded(64 * MIB)
+    server.budget.account("others").add(50 * MIB)
+    for _ in range(100):
+        server.client()
+    client = server.client()
+    for _ in range(15):
+        requests = client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(MIB))
+        sent = send_while_read(client, requests)
+        server.clock.advance(1_000)
+        for _ in range(2):
+            server.requests[-1].reply(b"")
+            server.clock.turn()
+            sent += send_while_read(client, requests[sent:])
+    assert len(server.requests) == 30 and not client.transport.aborted
