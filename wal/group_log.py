@@ -460,8 +460,8 @@ class GroupLog:
     @property
     def size_bytes(self) -> int:
         """Bytes of the segments, and of the entries that are not in them yet."""
-        segments = self.durable.segments
-        return segments.size_bytes() + sum(entry.size for entry in self._entries if entry.index > segments.written_index)
+        counted = 0 if self.reset_pending else max(self.writable_index + 1 - self._memory_first(), 0)
+        return self.durable.segments.size_bytes() + self.writable_bytes + sum(entry.size for entry in self._entries[counted:])
 
     def advance_flushed(self) -> None:
         """Advance flushed_index after a completed flush."""

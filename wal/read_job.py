@@ -198,7 +198,8 @@ class ReadJob:
     def _find(self, access: SegmentAccess) -> None:
         file = access.fs.open(self._path)
         try:
-            reader = SegmentReader(file, self._path, self._group)
+            by_index = self._wanted.offset < 0 and self._wanted.timestamp_ms < 0  # for a follower or a state machine that catches up
+            reader = SegmentReader(file, self._path, self._group, urgent=by_index)
             entries = self._read_from_hint(access, reader)
             if entries:
                 self.entries = entries

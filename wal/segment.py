@@ -33,6 +33,7 @@ from wal.frame import (
     unpack_state,
 )
 from wal.gaps import entries_of, record_counts, whole_gap
+from wal.pauses import give_way
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES
 
@@ -47,6 +48,8 @@ _INDEX = struct.Struct("<8sHHII")
 _RECORD = struct.Struct("<QqQqII")
 INDEX_HEADER_BYTES = _INDEX.size + _CRC.size
 RECORD_BYTES = _RECORD.size + _CRC.size
+SMALL_FRAME_BYTES, FRAMES_PER_STEP = 2048, 32
+"""A reader gives way after so many small frames. Large ones take little time of the interpreter."""
 READ_WINDOW_BYTES = 256 << 10
 FIRST_WINDOW_BYTES = 16 << 10
 """Size of the first read. It doubles as long as frames are small, up to the reader's window."""
@@ -302,9 +305,11 @@ class SegmentReader:
     Reads windows of the file; payloads are views of them. A frame larger than the window is read by itself, together with the next header.
     """
 
-    __slots__ = ("_file", "_group", "_path", "_window")
+    __slots__ = ("_file", "_group", "_path", "_urgent", "_window")
 
-    def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES) -> None:
+    def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES, urgent: bool = False) -> None:
+        """`urgent`: it never gives way to other threads."""
+        self._urgent = urgent
         self._file = file
         self._path = path
         self._group = group
@@ -316,6 +321,7 @@ class SegmentReader:
         data = memoryview(b"")
         start = position  # position in the file of data[0]
         window = min(FIRST_WINDOW_BYTES, self._window) >> 1
+        small = 0
         while position < end:
             at = position - start
             try:
@@ -337,6 +343,10 @@ class SegmentReader:
             except BadFrame as error:
                 raise DamageError(f"{self._path}: position {position}: {error}") from error
             position += header.length
+            if header.length < SMALL_FRAME_BYTES:
+                small += 1
+                if not small % FRAMES_PER_STEP and not self._urgent:
+                    give_way()
 
     def gap_counts(self, position: int, header: Header, payload: memoryview) -> Sequence[int]:
         """The record count of each entry of the gap frame at `position`. Much cheaper than `restore`."""

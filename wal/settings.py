@@ -33,6 +33,7 @@ class WalSettings:
     flush_bytes_max: int = 50_000_000
     memory_limit_bytes: int = 0
     cache_bytes: int = 32 << 20
+    cached_entry_bytes: int = 1024  # memory of an entry beside its payload; also limits the objects that a full garbage collection visits
     reserve_bytes: int = 96 << 20
     checkpoint_segments_max: int = 1000
     groups_per_step: int = 500

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from broker.handlers.turns import RankedLock
 from broker.io.interpreter import TUNING
+from broker.io.pauses import PAUSES
 from broker.memory import MemoryAccount
 from broker.network.request import Request
 from broker.protocol.message import Message, Structure
@@ -60,7 +61,7 @@ class CodecThread:
             gc.disable()
             try:
                 with TUNING.computing():
-                    return await asyncio.get_running_loop().run_in_executor(None, work, *arguments)
+                    return await asyncio.get_running_loop().run_in_executor(None, PAUSES.run, work, *arguments)
             finally:
                 if collects:
                     gc.enable()

@@ -19,6 +19,8 @@ from broker.protocol._generated.describe_producers import (
 
 KEY = 61
 VERSIONS = (0, 0)
+PRODUCER_ELEMENTS = 5
+"""A producer takes as long as so many elements of other responses."""
 
 
 def route(services: Services) -> Route:
@@ -45,7 +47,7 @@ def _describe(services: Services, topic: str, index: int) -> Steps[PartitionResp
     found = partition.describe_producers()
     if isinstance(found, ErrorCode):
         return PartitionResponse(partition_index=index, error_code=found)
-    producers = yield from in_steps(
+    states = (
         ProducerState(
             producer_id=producer.producer_id,
             producer_epoch=producer.epoch,
@@ -56,6 +58,7 @@ def _describe(services: Services, topic: str, index: int) -> Steps[PartitionResp
         )
         for producer in found
     )
+    producers = yield from in_steps(states, PRODUCER_ELEMENTS)
     return PartitionResponse(partition_index=index, active_producers=producers)
 
 

@@ -51,6 +51,7 @@ from broker.protocol._generated import (
 from broker.protocol.errors import ProtocolError
 from broker.protocol.message import Message, Structure
 from wal.entry import Buffer
+from wal.pauses import give_way
 
 LARGE_BYTES = 2 * 1024
 """Requests above this size are split. One of this size takes some milliseconds."""
@@ -341,6 +342,7 @@ def encode_parts(body: Message, shape: Shape, version: int) -> list[bytes]:
     size = 0
     sections = split(body, *EXPANDING[body.api_key]) if body.api_key in EXPANDING else (body,)
     for part in (part for section in sections for part in split(section, shape.request_lists, shape.elements)):
+        give_way()
         _check_elements(part)
         encoded = [part.encode(version)]
         excess = len(encoded[0]) * ELEMENTS // (PART_BYTES * shape.elements)
@@ -359,6 +361,7 @@ def _join(responses: list[bytes], shape: Shape, version: int) -> bytes:
     merged, _ = shape.response.decode(responses[0], 0, version)
     count = elements_of(merged)
     for response in responses[1:]:
+        give_way()
         more, _ = shape.response.decode(response, 0, version)
         count += elements_of(more)
         if count > RESPONSE_ELEMENTS_MAX:

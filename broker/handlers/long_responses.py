@@ -29,12 +29,12 @@ Steps = Generator[int, None, Built]
 Build = Callable[[], Steps[Message]]
 
 
-def in_steps(elements: Iterable[Built]) -> Steps[list[Built]]:
-    """`yield from in_steps(elements)` is `list(elements)`. What they are made from must not change meanwhile."""
+def in_steps(elements: Iterable[Built], weight: int = 1) -> Steps[list[Built]]:
+    """`yield from in_steps(elements)` is `list(elements)`. What they are made from must not change meanwhile. Each counts `weight` times."""
     found: list[Built] = []
     rest = iter(elements)
-    while more := list(islice(rest, ELEMENTS_PER_STEP)):
-        yield len(more)
+    while more := list(islice(rest, ELEMENTS_PER_STEP // weight)):
+        yield weight * len(more)
         found += more
     return found
 

@@ -13,9 +13,10 @@ import os
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from broker.io.interpreter import TUNING
+from broker.io.pauses import PAUSES
 from raft.threads import starting_helper_threads
 from wal.api import Flush
 from wal.uring import KernelWriter
@@ -35,6 +36,13 @@ class Runs(Protocol):
 
 
 Done = Callable[[BaseException | None], None]
+
+
+class _GivingWay(NamedTuple):
+    job: Runs
+
+    def run(self) -> None:
+        PAUSES.run(self.job.run)
 
 
 class DiskThread:
@@ -136,6 +144,7 @@ class NodeDisk:
 
     def submit_flush(self, job: Flush, done: Done) -> None:
         TUNING.on_flush(job.size_bytes)
+        PAUSES.on_flush()
         if self._kernel is None or job.size_bytes < KERNEL_WRITE_BYTES or not self._kernel.start(job, done):
             self._flush.queue.put((job, done))
 
@@ -151,7 +160,7 @@ class NodeDisk:
         self._background.queue.put((job, done))
 
     def submit_read(self, job: Runs, done: Done) -> None:
-        self._reads[0].queue.put((job, done))
+        self._reads[0].queue.put((_GivingWay(job), done))
 
     def submit_records(self, job: Runs, done: Done) -> None:
         """Process records of a request outside the event loop."""

@@ -16,8 +16,10 @@ from broker.records.reader import RecordError, read_batch
 from raft.api import Group
 from wal.api import GroupLog, ReadJob
 from wal.entry import Entry, EntryKind
+from wal.pauses import give_way
 
 PIECE_BYTES = 4 * 1024 * 1024
+ENTRIES_PER_STEP = 64
 
 
 class Found(NamedTuple):
@@ -119,7 +121,11 @@ class SearchJob:
         if self._job is not None:
             self._job.run()
             self.entries = self._job.entries
-        self.found = self._search(self.entries, self._wanted)
+        for start in range(0, len(self.entries), ENTRIES_PER_STEP):
+            self.found = self._search(self.entries[start : start + ENTRIES_PER_STEP], self._wanted)
+            if self.found is not None:
+                return
+            give_way()
 
 
 class TimestampLookup:

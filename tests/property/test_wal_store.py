@@ -27,6 +27,7 @@ SETTINGS = WalSettings(
     segment_piece_bytes_max=8 << 10,
     buffer_bytes=8 << 10,
     cache_bytes=4 << 10,
+    cached_entry_bytes=0,
     reserve_bytes=64 << 10,
 )
 GROUPS = [group_id(bytes([7]) * 15 + bytes([i]), i) for i in range(3)]
@@ -369,6 +370,8 @@ class WalMachine(RuleBasedStateMachine):
             segments = log.segments()
             assert [s.end_offset for s in segments[:-1]] == [s.first_offset for s in segments[1:]]
             assert segments[-1] == log.active_segment()
+            written = log.durable.segments
+            assert log.size_bytes == written.size_bytes() + sum(entry.size for entry in log.memory_entries if entry.index > written.written_index)
             if model.entries:
                 index = self.random.randrange(model.base, model.last) + 1
                 entry = model.entries[index - model.base - 1]

@@ -149,3 +149,13 @@ def store_random():
     from random import Random
 
     return Random(1)
+
+
+def test_the_size_is_known_without_looking_at_committed_entries():
+    """DescribeLogDirs asks for it on the event loop, and a log may hold hundreds of thousands of them in memory."""
+    _, store, log = new_store()
+    add(log, 3)
+    flush(store)
+    log.advance_commit(2)
+    log.memory_entries[:2] = [None, None]
+    assert log.size_bytes == 300

@@ -148,16 +148,20 @@ def test_a_piece_without_space_is_retried():
     assert log.durable.segments.written_index == 5 and not log.durable.segments.resume and not store.disk_full
 
 
-def test_written_entries_stay_in_memory_up_to_the_cache_size():
+@pytest.mark.parametrize(("cache_bytes", "count", "size"), [(11_000, 5, 1_000), (70_000, 50, 100)])
+def test_written_entries_stay_in_memory_up_to_the_cache_size(cache_bytes: int, count: int, size: int):
+    """Small entries take more memory than their payload."""
     fs = MemoryFileSystem(Random(1))
-    store = open_store(fs, WalSettings(journal_file_bytes=1 << 20, segment_piece_bytes=SMALL.segment_piece_bytes, cache_bytes=7000, reserve_bytes=0))
+    store = open_store(
+        fs, WalSettings(journal_file_bytes=1 << 20, segment_piece_bytes=SMALL.segment_piece_bytes, cache_bytes=cache_bytes, reserve_bytes=0)
+    )
     log = store.create_group(group_id(bytes(16), 1), "topic", b"")
     for _ in range(3):
-        add(log, 5, 1000)
+        add(log, count, size)
         committed(log, store)
         background(store)
-    assert log.durable.segments.written_index == 15
-    assert log.memory_slice(10, 1) is None and log.memory_slice(11, 1) is not None
+    assert log.durable.segments.written_index == 3 * count
+    assert log.memory_slice(2 * count, 1) is None and log.memory_slice(2 * count + 1, 1) is not None
 
 
 def test_a_piece_replaced_by_a_snapshot_while_written_is_ignored():
