@@ -16,7 +16,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
+from multiprocessing import active_children, get_context
 from pathlib import Path
 
 from broker.io.machine import BUDGET_BYTES_MIN
@@ -113,6 +113,11 @@ def cpu_seconds(node: NodeProcess) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+def stolen_seconds() -> float:
+    """Time in which the host of a virtual machine has run something else on its cores. Such pauses look like those of a node."""
+    return int(Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+
 def handled(node: NodeProcess) -> int:
     """Requests of all clients that have reached a handler. Those of a connection that is closed before its turn do not."""
     return sum(int(float(count)) for count in re.findall(r"^chronik_requests_total\S+ (\S+)$", node.get("/metrics")[1], re.MULTILINE))
@@ -161,7 +166,7 @@ def hostile(
     watch = Watch(cluster)
     nodes = list(cluster.nodes.values())
     used = [cpu_seconds(node) for node in nodes]
-    start = time.monotonic()
+    start, stolen = time.monotonic(), stolen_seconds()
     measures_latency = quiet_seconds >= QUIET_SECONDS
     with ProcessPoolExecutor(1, get_context("spawn"), _lower_priority, (measures_latency,)) as process:
         attack = process.submit(_run, attack, requests, connections, crowded, seconds).result()
@@ -170,6 +175,7 @@ def hostile(
     honest.stop()
     print(f"{attack.sent} requests in {end - start:.0f} s, seed {attack.seed}: {dict(attack.outcomes)}")
     print(f"  CPU of the nodes: {', '.join(f'{share:.0f} %' for share in shares)}; of the attack: {100 * attack.cpu_seconds / (end - start):.0f} %")
+    print(f"  CPU time taken by the host: {stolen_seconds() - stolen:.1f} s")
     for node in nodes:
         if node.running:
             print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
@@ -200,6 +206,13 @@ def replay(cluster: ProcessCluster, seed: int, number: int) -> list[str]:
     return watch.findings(attack)
 
 
+def _stop(*_: object) -> None:
+    """End the attack, and stop the nodes on the way out."""
+    for attacker in active_children():
+        attacker.kill()
+    sys.exit(1)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=1_000_000)
@@ -211,7 +224,7 @@ def main() -> int:
     parser.add_argument("--session", type=int, default=-1, help="print and send only this one")
     parser.add_argument("--dir", type=Path, help="keep the nodes' data and logs here")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # stop the nodes on SIGTERM, too
+    signal.signal(signal.SIGTERM, _stop)
     with tempfile.TemporaryDirectory() as directory, ProcessCluster(options.dir or Path(directory), 3, ENVIRONMENT) as cluster:
         prepare(cluster)
         if options.session >= 0:
