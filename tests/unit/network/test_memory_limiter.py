@@ -372,7 +372,10 @@ def test_reading_a_small_response_slowly_does_not_keep_a_large_request() -> None
     send_while_read(client, client.frame(FETCH, 1, b"") * 2 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
     client.transport.unread_bytes = 900_000
     server.requests[0].reply(bytes(900_000))
+    server.clock.advance(1_000)
+    server.requests[1].reply(b"")
     server.clock.turn()
+    assert len(server.requests) == 2, "the Produce waits for nothing but the unread response"
     for _ in range(15):
         server.clock.advance(1_000)
         client.transport.unread_bytes -= 40_000
