@@ -93,11 +93,13 @@ class MemoryLimiter:
         for connection in self._connections:
             unread, incomplete, sent, read = connection.waits_for_client()
             waits = connection.blocked & blocked_by.EXCLUSIVE
-            delays = waits or (unread and connection.blocked & (blocked_by.WRITE | blocked_by.MEMORY))  # the client holds up its next request
+            delays = waits or _is_held_up_by_responses(connection, unread)
             held = _held_by_choice(connection) if delays else unread + incomplete
             if held <= share:
+                if connection.waiting_bytes > share and connection in before:
+                    self._moved[connection] = before[connection]  # this node holds it up now, which does not excuse the time before
                 continue
-            queued = delays and connection.waiting_bytes + incomplete > share
+            queued = delays and connection.waiting_bytes + incomplete > max(share, unread)
             position = sent if queued else sent + read  # responses release nothing of what waits behind them
             last, still = before.get(connection, (position, -1))
             still = still + 1 if abs(position - last) < held // SLOWEST_SHARE else 0
@@ -115,6 +117,13 @@ class MemoryLimiter:
             too_much -= held
             why = "does not read its responses, does not complete its request, or has sent one that waits for long"
             connection.abort(f"the memory budget is short, and this client holds {held} bytes: it {why}")
+
+
+def _is_held_up_by_responses(connection: Connection, unread: int) -> bool:
+    """Whether the next request waits until the client has read its responses, or did so until this tick."""
+    if not connection.blocked:
+        return connection.waiting_bytes > 0
+    return bool(unread and connection.blocked & (blocked_by.WRITE | blocked_by.MEMORY))
 
 
 def _held_by_choice(connection: Connection) -> int:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from broker.memory import MemoryBudget
+from broker.network import blocked_by
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener
@@ -364,11 +365,14 @@ def test_responses_are_no_progress_for_a_large_request_that_still_waits() -> Non
     assert client.transport.aborted
 
 
-def test_reading_a_small_response_slowly_does_not_keep_a_large_request() -> None:
+def crowded() -> tuple[Bounded, Client]:
+    """A client whose share is 160 KiB."""
     server = Bounded(64 * MIB)
-    for _ in range(100):
-        server.client()  # a share is 160 KiB
-    client = server.client()
+    return server, [server.client() for _ in range(101)][-1]
+
+
+def test_reading_a_small_response_slowly_does_not_keep_a_large_request() -> None:
+    server, client = crowded()
     send_while_read(client, client.frame(FETCH, 1, b"") * 2 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
     client.transport.unread_bytes = 900_000
     server.requests[0].reply(bytes(900_000))
@@ -384,11 +388,8 @@ def test_reading_a_small_response_slowly_does_not_keep_a_large_request() -> None
 
 def test_a_client_that_keeps_fetching_and_producing_is_not_closed() -> None:
     """At each tick, a Produce of the same size waits behind a Fetch."""
-    server = Bounded(64 * MIB)
+    server, client = crowded()
     server.budget.account("others").add(50 * MIB)
-    for _ in range(100):
-        server.client()
-    client = server.client()
     for _ in range(15):
         requests = client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(MIB))
         sent = send_while_read(client, requests)
@@ -398,3 +399,43 @@ def test_a_client_that_keeps_fetching_and_producing_is_not_closed() -> None:
             server.clock.turn()
             sent += send_while_read(client, requests[sent:])
     assert len(server.requests) == 30 and not client.transport.aborted
+
+
+def test_reading_a_response_just_before_each_tick_does_not_keep_a_large_request() -> None:
+    server, client = crowded()
+    send_while_read(client, client.frame(FETCH, 1, b"") * 40 + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    for _ in range(15):
+        client.transport.unread_bytes = 900_000
+        server.requests[-1].reply(bytes(900_000))
+        server.clock.turn()
+        server.requests[-1].reply(b"")
+        server.clock.turn()
+        client.transport.unread_bytes = 0
+        server.clock.advance(1_000)
+        if client.transport.aborted:
+            break
+    assert client.transport.aborted
+
+
+def test_ticks_in_which_the_node_holds_up_a_large_request_do_not_excuse_the_others() -> None:
+    server, client = crowded()
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(50 * MIB)))
+    for second in range(15):
+        if not client.transport.aborted:
+            client.connection.blocked = blocked_by.EXCLUSIVE if second % 3 else blocked_by.IN_FLIGHT
+            server.clock.advance(1_000)
+    assert client.transport.aborted
+
+
+def test_a_client_that_reads_a_large_response_is_not_closed_for_a_smaller_request_behind_it() -> None:
+    server, client = crowded()
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(MIB)))
+    server.budget.account("others").add(20 * MIB)
+    client.transport.unread_bytes = 32 * MIB
+    client.connection.pause_writing()
+    server.requests[0].reply_parts([bytes(32 * MIB)], 32 * MIB)
+    server.clock.turn()
+    for _ in range(10):
+        server.clock.advance(1_000)
+        client.transport.unread_bytes -= 3 * MIB
+    assert server.budget.short and len(server.requests) == 1 and not client.transport.aborted
