@@ -229,6 +229,14 @@ def displaced(topic: TopicImage, partition: PartitionImage, leader: int, isr: Se
     return Displaced(partition.group_id, leader, preferred, COORDINATOR_REBALANCE_AFTER_MS if topic.internal else REBALANCE_AFTER_MS)
 
 
+class _Pause(NamedTuple):
+    """The pause after a transfer to `preferred` that has not succeeded yet."""
+
+    preferred: int
+    length_ms: int
+    end_ms: int
+
+
 class Reconciler:
     """Plans for the whole cluster. Runs on the leader of `__meta` about once per second. Remembers since when brokers are dead and preferred leaders
     in sync."""
@@ -238,7 +246,7 @@ class Reconciler:
     def __init__(self) -> None:
         self._dead_since_ms: dict[int, int] = {}
         self._fit_since_ms: dict[GroupId, int] = {}
-        self._pauses: dict[GroupId, tuple[int, int]] = {}  # of transfers that have not succeeded: (pause, its end)
+        self._pauses: dict[GroupId, _Pause] = {}
         self._transfer_after_ms: dict[GroupId, int] = {}
 
     def plan_meta(self, now_ms: int, image: MetadataImage, view: GroupView, alive: frozenset[int]) -> Step | None:
@@ -267,13 +275,16 @@ class Reconciler:
         """
         self._fit_since_ms = since_ms = {one.group: self._fit_since_ms.get(one.group, now_ms) for one in fit}
         self._transfer_after_ms = {group: at_ms for group, at_ms in self._transfer_after_ms.items() if at_ms > now_ms}
-        self._pauses = pauses = {group: pause for group, pause in self._pauses.items() if now_ms - pause[1] < REBALANCE_PAUSE_MS_MAX}
-        held = self._transfer_after_ms.keys() | {group for group, (_, end_ms) in pauses.items() if end_ms > now_ms}
+        self._pauses = pauses = {group: pause for group, pause in self._pauses.items() if now_ms - pause.end_ms < REBALANCE_PAUSE_MS_MAX}
+        for one in fit:
+            if one.group in pauses and pauses[one.group].preferred != one.preferred:
+                del pauses[one.group]
+        held = self._transfer_after_ms.keys() | {group for group, pause in pauses.items() if pause.end_ms > now_ms}
         ready = [(since_ms[one.group], one) for one in fit if now_ms - since_ms[one.group] >= one.after_ms and one.group not in held]
         count = min(max(partitions // PARTITIONS_PER_TRANSFER, TRANSFERS_PER_PLAN_MIN), TRANSFERS_PER_PLAN_MAX)
         chosen = [one for _, one in heapq.nsmallest(count, ready)]
         self.hold((one.group for one in chosen), now_ms + REBALANCE_PAUSE_MS)
         for one in chosen:
-            pause_ms = min(2 * pauses[one.group][0], REBALANCE_PAUSE_MS_MAX) if one.group in pauses else REBALANCE_PAUSE_MS
-            pauses[one.group] = pause_ms, now_ms + pause_ms
+            pause_ms = min(2 * pauses[one.group].length_ms, REBALANCE_PAUSE_MS_MAX) if one.group in pauses else REBALANCE_PAUSE_MS
+            pauses[one.group] = _Pause(one.preferred, pause_ms, now_ms + pause_ms)
         return [TransferLeader(one.group, one.leader, one.preferred, "preferred leader is back") for one in chosen]

@@ -13,6 +13,7 @@ from broker.metadata.reconciler import (
     TRANSFERS_PER_PLAN_MAX,
     TRANSFERS_PER_PLAN_MIN,
     ChangeMembers,
+    Displaced,
     GroupView,
     Reconciler,
     Step,
@@ -238,6 +239,13 @@ def test_the_pause_doubles_until_the_preferred_leader_has_won() -> None:
     assert pauses_s(0, 3_000) == [30, 60, 120, 240, 480, 960, 960]
     reconciler.forget_failures(G)
     assert pauses_s(3_000, 3_150) == [30, 60]
+
+
+def test_another_preferred_leader_does_not_inherit_the_pause() -> None:
+    reconciler = Reconciler()
+    for now_s in range(1_000):  # the last transfer is at 930 s
+        reconciler.plan_leaders(1_000 * now_s, [Displaced(G, 1, 2, 0)], 1)
+    assert reconciler.plan_leaders(1_000_000, [Displaced(G, 1, 3, 0)], 1) == [TransferLeader(G, 1, 3, "preferred leader is back")]
 
 
 def test_coordinator_partitions_move_after_a_longer_delay() -> None:
