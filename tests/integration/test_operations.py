@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from broker.metadata.reconciler import REBALANCE_AFTER_MS
 from tests.integration.support import consume, make_topic, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
@@ -31,9 +33,13 @@ def led_by(cluster: ProcessCluster, node: int) -> list[tuple[str, int]]:
     return [(row["topic"], row["partition"]) for row in get(cluster.nodes[1], "/admin/cluster/partitions") if row["leader"] == node]
 
 
+def wait_until_in_sync(cluster: ProcessCluster) -> None:
+    wait_until("all in sync", lambda: all(len(row["isr"]) == 3 for node in cluster.nodes.values() for row in get(node, "/admin/cluster/partitions")))
+
+
 def test_leadership_of_the_metadata_and_of_a_partition_moves_to_the_named_node(cluster: ProcessCluster) -> None:
     """Asked of a node that leads neither."""
-    wait_until("all in sync", lambda: all(len(row["isr"]) == 3 for row in get(cluster.nodes[1], "/admin/cluster/partitions")))
+    wait_until_in_sync(cluster)
     leader = get(cluster.nodes[1], "/admin/cluster/leader")["node_id"]
     voters = get(cluster.nodes[1], "/admin/cluster/partitions")[0]["isr"]
     target = next(node for node in voters if node != leader)
@@ -49,14 +55,13 @@ def test_leadership_of_the_metadata_and_of_a_partition_moves_to_the_named_node(c
 
 
 def test_a_node_gives_away_everything_that_it_leads_and_does_not_get_it_back_at_once(cluster: ProcessCluster) -> None:
+    wait_until_in_sync(cluster)
     assert led_by(cluster, 2)
     code, body = post(cluster.nodes[3], "/admin/cluster/transfer-leader", from_node_id=2)
     assert (code, body["failed"]) == (200, []) and body["moved"]
     wait_until("all nodes to know the new leaders", lambda: led_by(cluster, 2) == [])
-    leader = get(cluster.nodes[1], "/admin/cluster/leader")["node_id"]
-    text = cluster.nodes[leader].log.read_text()
-    wait_until("two rounds of balancing", lambda: len(get(cluster.nodes[1], "/admin/cluster/partitions")) == 7)
-    assert led_by(cluster, 2) == [] and "hands over to node 2: preferred leader is back" not in text
+    time.sleep(REBALANCE_AFTER_MS / 1000 + 2)
+    assert led_by(cluster, 2) == []
 
 
 def test_snapshots_the_log_and_the_state_of_a_group(cluster: ProcessCluster) -> None:
