@@ -34,6 +34,9 @@ class Disk(Protocol):
 
     def submit_read(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None: ...
 
+    def submit_catch_up(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None:
+        """A read for a follower or a state machine. Commits may depend on it, so it never waits for other reads."""
+
 
 class Lane(IntEnum):
     """Two connections per peer, so that entries never delay votes and heartbeats.

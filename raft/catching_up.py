@@ -113,7 +113,7 @@ class CatchingUp:
                 return
             group.touch()
 
-        group.read(job, done)
+        group.read(job, done, for_follower=True)
 
     def _count(self, group: RaftGroup, request: ReadRequest, entries: Sequence[Entry], limits: Sequence[RateLimit]) -> None:
         """`entries` were read for `request`. The limits have counted its `max_bytes` so far."""

@@ -263,7 +263,7 @@ class RaftGroup:
             found.append(ReplicaStatus(node_of(replica), voter, match, contact, at_end, contact == NEVER or contact >= silent_since))
         return found
 
-    def read(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None:
+    def read(self, job: ReadJob, done: Callable[[BaseException | None], None], *, for_follower: bool = False) -> None:
         """See `raft.api.Group.read`. If the job finds damage, the replica is quarantined before `done` is called."""
 
         def finished(error: BaseException | None) -> None:
@@ -273,7 +273,10 @@ class RaftGroup:
                 self._on_damage(self, error)
             done(error)
 
-        self._context.disk.submit_read(job, finished)
+        if for_follower:
+            self._context.disk.submit_catch_up(job, finished)
+        else:
+            self._context.disk.submit_read(job, finished)
 
     def is_caught_up(self, replica: int) -> bool:
         """Leader: whether the member held everything within the last election timeout."""
@@ -458,7 +461,7 @@ class RaftGroup:
             if not self.closed and not self._context.stopped:
                 self.touch()
 
-        self._context.disk.submit_read(job, done)
+        self._context.disk.submit_catch_up(job, done)
 
     def _note_progress(self) -> None:
         """Leader: record which followers hold all entries (for the ISR), and notify the state machine."""

@@ -198,8 +198,7 @@ class ReadJob:
     def _find(self, access: SegmentAccess) -> None:
         file = access.fs.open(self._path)
         try:
-            by_index = self._wanted.offset < 0 and self._wanted.timestamp_ms < 0  # for a follower or a state machine that catches up
-            reader = SegmentReader(file, self._path, self._group, urgent=by_index)
+            reader = SegmentReader(file, self._path, self._group)
             entries = self._read_from_hint(access, reader)
             if entries:
                 self.entries = entries

@@ -305,11 +305,9 @@ class SegmentReader:
     Reads windows of the file; payloads are views of them. A frame larger than the window is read by itself, together with the next header.
     """
 
-    __slots__ = ("_file", "_group", "_path", "_urgent", "_window")
+    __slots__ = ("_file", "_group", "_path", "_window")
 
-    def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES, urgent: bool = False) -> None:
-        """`urgent`: it never gives way to other threads."""
-        self._urgent = urgent
+    def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES) -> None:
         self._file = file
         self._path = path
         self._group = group
@@ -345,7 +343,7 @@ class SegmentReader:
             position += header.length
             if header.length < SMALL_FRAME_BYTES:
                 small += 1
-                if not small % FRAMES_PER_STEP and not self._urgent:
+                if not small % FRAMES_PER_STEP:
                     give_way()
 
     def gap_counts(self, position: int, header: Header, payload: memoryview) -> Sequence[int]:

@@ -76,6 +76,12 @@ class DiskThread:
         self._thread.join(timeout_s)
 
 
+def _readers(loop: asyncio.AbstractEventLoop, name: str) -> list[DiskThread]:
+    """Threads that share one queue."""
+    first = DiskThread(loop, f"{name}-1")
+    return [first, *(DiskThread(loop, f"{name}-{number}", first.queue) for number in range(2, READ_THREADS + 1))]
+
+
 class KernelFlushes:
     """Writes and fsyncs flushes through io_uring, one at a time. `done` is never called inside `start`.
 
@@ -133,9 +139,9 @@ class NodeDisk:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._flush = DiskThread(loop, "wal-flush")
         self._background = DiskThread(loop, "wal-background")
-        first = DiskThread(loop, "wal-read-1")
         self._records = DiskThread(loop, "records")
-        self._reads = [first, *(DiskThread(loop, f"wal-read-{n}", first.queue) for n in range(2, READ_THREADS + 1))]
+        self._reads = _readers(loop, "wal-read")
+        self._catch_ups = _readers(loop, "wal-catch-up")
         self._kernel: KernelFlushes | None = None
         try:
             self._kernel = KernelFlushes(loop, self._refused)
@@ -162,13 +168,16 @@ class NodeDisk:
     def submit_read(self, job: Runs, done: Done) -> None:
         self._reads[0].queue.put((_GivingWay(job), done))
 
+    def submit_catch_up(self, job: Runs, done: Done) -> None:
+        self._catch_ups[0].queue.put((job, done))
+
     def submit_records(self, job: Runs, done: Done) -> None:
         """Process records of a request outside the event loop."""
         self._records.queue.put((job, done))
 
     def stop(self, timeout_s: float = 5.0) -> None:
         """Finish all submitted jobs, waiting up to `timeout_s` for each thread."""
-        threads = [self._flush, self._background, self._records, *self._reads]
+        threads = [self._flush, self._background, self._records, *self._reads, *self._catch_ups]
         for thread in threads:
             thread.stop()
         for thread in threads:

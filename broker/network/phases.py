@@ -145,3 +145,6 @@ class _TimedDisk:
 
     def submit_read(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None:
         self._disk.submit_read(job, done)
+
+    def submit_catch_up(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None:
+        self._disk.submit_catch_up(job, done)

@@ -158,7 +158,7 @@ class Node:
 
         self.loops.at(0, FLUSH_US, work)
 
-    submit_background = submit_read = submit_flush
+    submit_background = submit_read = submit_catch_up = submit_flush
 
     # Network
 

@@ -55,6 +55,8 @@ class InlineDisk:
         self.reads += 1
         self.submit_flush(job, done)
 
+    submit_catch_up = submit_read
+
 
 class Wire:
     """One node's network: messages arrive in order in the next turn."""

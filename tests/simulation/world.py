@@ -119,6 +119,9 @@ class SimDisk:
     def submit_read(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
         self._submit(self.writing_reads.get(type(job), ""), job, done, self._scheduler.random.randrange(100, 2000))
 
+    def submit_catch_up(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
+        self.submit_read(job, done)
+
     def lose_power(self, random: Random, keep: Keep) -> None:
         """The process ends, and any part of what was not fsynced may be lost. Running jobs may have done some of their writes."""
         for kind, job in self.out.items():

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from threading import Thread
+from threading import Event, Thread
+from types import SimpleNamespace
 
 import pytest
 
-from broker.io.disk import NodeDisk
+from broker.io.disk import READ_THREADS, NodeDisk
 from broker.io.pauses import PAUSES, WORK_S, WRITING_S, Pauses
 from tests.unit.wal.helpers import add, new_store, write
 from wal.pauses import give_way
@@ -64,12 +65,25 @@ async def test_only_a_client_that_reads_small_entries_gives_way(monkeypatch: pyt
     disk, flushed, read = NodeDisk(loop), loop.create_future(), loop.create_future()
     try:
         add(log)
-        flush, job = store.next_flush(), log.read_job_at_offset(0, 1 << 20) if for_client else log.read_job(1, 1 << 20)
+        flush, job = store.next_flush(), log.read_job(1, 1 << 20)
         assert flush is not None
         disk.submit_flush(flush, flushed.set_result)
         assert await flushed is None
-        disk.submit_read(job, read.set_result)
+        (disk.submit_read if for_client else disk.submit_catch_up)(job, read.set_result)
         assert await read is None
     finally:
         disk.stop()
     assert job.entries and bool(slept) == rests
+
+
+async def test_a_replica_catches_up_while_clients_occupy_all_their_threads() -> None:
+    loop = asyncio.get_running_loop()
+    disk, read, release = NodeDisk(loop), loop.create_future(), Event()
+    try:
+        for _ in range(READ_THREADS):
+            disk.submit_read(SimpleNamespace(run=release.wait), lambda error: None)
+        disk.submit_catch_up(SimpleNamespace(run=lambda: None), read.set_result)
+        assert await asyncio.wait_for(read, 10) is None
+    finally:
+        release.set()
+        disk.stop()

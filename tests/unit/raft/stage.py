@@ -50,7 +50,7 @@ class Disk:
 
         self._clock.call_soon(run)
 
-    submit_read = submit_background
+    submit_read = submit_catch_up = submit_background
 
 
 class Network:

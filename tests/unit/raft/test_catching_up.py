@@ -29,7 +29,7 @@ class TestReadingForAFollower:
 
     @staticmethod
     def fail(stage: Stage, error: Exception) -> None:
-        stage.disk.submit_read = lambda job, done: done(error)  # type: ignore[method-assign]
+        stage.disk.submit_catch_up = lambda job, done: done(error)  # type: ignore[method-assign]
         stage.core.reads.append(ReadRequest(3, 1, 1000))
         stage.group.touch()
         stage.turn()
@@ -43,7 +43,7 @@ class TestReadingForAFollower:
     def test_its_memory_is_reported_until_the_entries_are_sent(self, leader: Stage) -> None:
         totals: list[int] = []
         leader.driver.catching_up.report_memory = totals.append
-        leader.disk.submit_read = lambda job, done: None  # type: ignore[method-assign]
+        leader.disk.submit_catch_up = lambda job, done: None  # type: ignore[method-assign]
         leader.core.reads.append(ReadRequest(3, 1, 1000))
         leader.group.touch()
         leader.turn()

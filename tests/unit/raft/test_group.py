@@ -60,8 +60,10 @@ class Surroundings:
 
     def call_soon(self, callback: Callable[[], None]) -> None: ...
 
-    def submit_read(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
+    def submit_catch_up(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
         self.reads.append(done)
+
+    submit_read = submit_catch_up
 
 
 class Owner:

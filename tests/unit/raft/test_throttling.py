@@ -115,7 +115,7 @@ def test_entries_in_memory_are_sent_at_once_when_the_limit_ends(lagging: Lagging
     reads: list[object] = []
     lagging.throttle(0)
     lagging.copied_in(200)
-    lagging.stage.disk.submit_read = lambda job, done: reads.append(job)  # type: ignore[method-assign]
+    lagging.stage.disk.submit_catch_up = lambda job, done: reads.append(job)  # type: ignore[method-assign]
     lagging.stage.group.throttle({})
     lagging.copied_in(200)
     assert (reads, lagging.is_complete) == ([], True)
@@ -184,14 +184,14 @@ def test_new_sessions_do_not_multiply_the_reads(waited: bool) -> None:
     lagging = Lagging(segment_bytes=192 << 10, segment_piece_bytes=64 << 10, segment_piece_bytes_max=128 << 10, cache_bytes=0)
     lagging.throttle(0)
     lagging.copied_in(200)
-    stage, read = lagging.stage, lagging.stage.disk.submit_read
+    stage, read = lagging.stage, lagging.stage.disk.submit_catch_up
     jobs: list[Any] = []
 
     def read_slowly(job: Any, done: Any) -> None:
         jobs.append(job)
         stage.clock.call_later(100, lambda: read(job, done))
 
-    stage.disk.submit_read = read_slowly  # type: ignore[method-assign]
+    stage.disk.submit_catch_up = read_slowly  # type: ignore[method-assign]
     lagging.throttle(1000 * RATE)
     sessions = 1 if waited else 4
     for _ in range(sessions):
