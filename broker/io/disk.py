@@ -1,7 +1,7 @@
 """Disk I/O outside the event loop: threads, and io_uring for large flushes. Implements `raft.api.Disk`; the simulator has its own.
 
 `submit_*` and every `done` callback run on the loop thread. Jobs run on threads: one for flushes, one for background work, one to process records of
-requests, two for reads, so that slow work never delays an fsync. Flushes through io_uring need no thread.
+requests, two for reads and two for replicas that catch up, so that slow work never delays an fsync. Flushes through io_uring need no thread.
 """
 
 from __future__ import annotations

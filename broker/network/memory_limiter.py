@@ -38,7 +38,7 @@ class MemoryLimiter:
         self._clock = clock
         self._watching = False
         self._ticks = 0
-        self._moved: dict[Connection, tuple[int, int]] = {}  # position at the last tick, and ticks without progress
+        self._moved: dict[Connection, tuple[int, int, bool]] = {}  # at the last tick: position, ticks without progress, `queued`
 
     @property
     def share_bytes(self) -> int:
@@ -99,11 +99,11 @@ class MemoryLimiter:
                 if connection.waiting_bytes > share and connection in before:
                     self._moved[connection] = before[connection]  # this node holds it up now, which does not excuse the time before
                 continue
-            queued = delays and connection.waiting_bytes + incomplete > max(share, unread)
+            queued = bool(delays) and connection.waiting_bytes + incomplete > max(share, unread)
             position = sent if queued else sent + read  # responses release nothing of what waits behind them
-            last, still = before.get(connection, (position, -1))
-            still = still + 1 if abs(position - last) < held // SLOWEST_SHARE else 0
-            self._moved[connection] = position, still
+            last, still, was_queued = before.get(connection, (position, -1, queued))
+            still = still + 1 if queued == was_queued and abs(position - last) < held // SLOWEST_SHARE else 0
+            self._moved[connection] = position, still, queued
             if not waits and connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and incomplete > unread:
                 continue  # the client cannot send the rest now
             if still >= (WAITING_TICKS if delays and (queued or unread <= share) else 1):

@@ -166,7 +166,7 @@ class LogStarts:
             self.source.states[group_id] = found
             self._send(node_of(replica), group_id, found.index, found.term, done)
 
-        group.read(job, state_read)
+        group.read(job, state_read, for_follower=True)
 
     def install(self, group: RaftGroup, index: int) -> None:
         """Replace log and state of `group` by the received state, unless the log holds all of it already. `index`: as announced by the sender."""

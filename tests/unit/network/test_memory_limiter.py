@@ -430,7 +430,9 @@ def test_ticks_in_which_the_node_holds_up_a_large_request_do_not_excuse_the_othe
 def test_a_client_that_reads_a_large_response_is_not_closed_for_a_smaller_request_behind_it() -> None:
     server, client = crowded()
     send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(MIB)))
-    server.budget.account("others").add(20 * MIB)
+    server.budget.account("others").add(50 * MIB)
+    for _ in range(4):
+        server.clock.advance(1_000)  # the time in which it waits for the node does not count as reading slowly
     client.transport.unread_bytes = 32 * MIB
     client.connection.pause_writing()
     server.requests[0].reply_parts([bytes(32 * MIB)], 32 * MIB)

@@ -63,8 +63,6 @@ class Surroundings:
     def submit_catch_up(self, job: Any, done: Callable[[BaseException | None], None]) -> None:
         self.reads.append(done)
 
-    submit_read = submit_catch_up
-
 
 class Owner:
     def on_leader(self, group: RaftGroup) -> None: ...
@@ -177,6 +175,7 @@ def test_an_unexpected_error_while_applying_stops_the_node() -> None:
 
 def test_damage_found_by_a_fetch_quarantines_the_replica(world: World) -> None:
     seen: list[BaseException | None] = []
+    world.driver.submit_read = world.driver.submit_catch_up  # type: ignore[attr-defined]
     world.group.read(SimpleNamespace(entries=[]), seen.append)  # type: ignore[arg-type]
     error = DamageError("wal_0_1.log: position 4096: checksum is wrong")
     world.driver.reads.pop()(error)

@@ -42,7 +42,8 @@ class Group:
         self.log = SimpleNamespace(start_state_job=lambda: Job(state), start_segment=self.begun.append, quarantined="")
         self.reads: list[Any] = []
 
-    def read(self, job: Job, done: Any) -> None:
+    def read(self, job: Job, done: Any, *, for_follower: bool) -> None:
+        assert for_follower
         self.reads.append(done)
 
     def touch(self) -> None: ...
