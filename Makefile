@@ -104,7 +104,7 @@ damage: $(STAMP)
 disk-full: $(STAMP)
 	$(BIN)/python -m tests.chaos.full --seconds $(or $(SECONDS),60)
 
-# The network of three real nodes is cut and slowed down in every way, under load. Needs network namespaces, or says so. ROUNDS=32
+# The network of three real nodes is cut and slowed down in every way, under load. With network namespaces, or else proxies. ROUNDS=32
 networks: $(STAMP)
 	$(BIN)/python -m tests.chaos.networks --rounds $(or $(ROUNDS),32)
 

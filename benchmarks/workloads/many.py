@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -26,7 +27,7 @@ GIVE_UP_SECONDS = 600.0
 
 
 def many_partitions(context: Context, partitions: int) -> Values:
-    """Seconds until every partition has a leader: after creation, after kill -9 of one node, and after kill -9 and restart of all nodes.
+    """Seconds until every partition has a leader: after creation, after kill -9 of the busiest node, and after kill -9 and restart of all nodes.
 
     Kafka names leaders before they have opened their logs. `serving_s` therefore ends when each leader has answered for its partitions.
     """
@@ -47,7 +48,7 @@ def many_partitions(context: Context, partitions: int) -> Values:
     context.note(cost)
     values |= {"cpu_percent_per_node": cost.used.cpu_s / cost.seconds * 100 / system.nodes, "rss_mb": cost.used.rss_mb}
 
-    killed = next(iter(system.pids()))
+    killed = _busiest_leader(context)
     start = time.perf_counter()
     system.kill_node(killed)
     _wait_led(context, topics * each, killed)
@@ -63,6 +64,12 @@ def many_partitions(context: Context, partitions: int) -> Values:
         return {**values, "failed": 1}
     values["all_restarted_s"] = time.perf_counter() - start
     return {**values, "rss_mb": max(values["rss_mb"], usage(system.pids().values()).rss_mb)}
+
+
+def _busiest_leader(context: Context) -> int:
+    topics = context.admin().list_topics(timeout=30).topics.values()
+    led = Counter(partition.leader for topic in topics for partition in topic.partitions.values())
+    return max(context.system.pids(), key=lambda node: led[node])
 
 
 def _wait_led(context: Context, partitions: int, without: int) -> None:

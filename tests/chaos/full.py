@@ -31,6 +31,8 @@ RESERVE_MIB = 96
 LEFT_MIB = 1
 """What the node may still write before its disk is full."""
 ONE_DISK_SECONDS_MAX = 60
+NO_RESERVE_SECONDS = 15
+"""At the end, the other program takes the reserves of all nodes, too. Only reads must go on then."""
 RESUMED_SECONDS_MAX = 5.0
 PROBE = "probe"
 
@@ -51,6 +53,14 @@ class Ballast:
         with open(data / "ballast", "ab") as file:
             if growth > 0:
                 os.posix_fallocate(file.fileno(), file.tell(), growth)
+
+    def take_reserve(self, node: NodeProcess) -> None:
+        """Take the last block of a real disk, too, so that the node's own writes fail."""
+        with open(node.directory / "data" / "ballast", "ab") as file:
+            for step in (16 * MIB, MIB, 4096):
+                with contextlib.suppress(OSError):
+                    while True:
+                        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, step)
 
     def free(self, node: NodeProcess) -> None:
         if self.real:
@@ -81,14 +91,18 @@ def wait_refused(bootstrap: str, squeeze: Callable[[], None]) -> None:
 
 
 def check_group(bootstrap: str, number: int) -> None:
-    """A consumer group commits and reads its offset."""
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "during", **CLIENT})
+    """A new member joins a consumer group and gets a record; then it commits and reads its offset."""
+    consumer = Consumer(
+        {"bootstrap.servers": bootstrap, "group.id": "during", "enable.auto.commit": False, "auto.offset.reset": "earliest", **CLIENT}
+    )
 
     def committed() -> bool:
         consumer.commit(offsets=[TopicPartition(KEPT, 0, number)], asynchronous=False)
         return consumer.committed([TopicPartition(KEPT, 0)], timeout=10)[0].offset == number
 
     try:
+        consumer.subscribe([KEPT])
+        wait_until("a record for a new member", lambda: (message := consumer.poll(0.1)) is not None and message.error() is None, 60)
         wait_until("a commit while disks are full", committed, 60)
     finally:
         consumer.close()
@@ -116,6 +130,11 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
         number += 1
         squeeze()
         check_group(cluster.bootstrap, number)
+        read_partition(cluster.bootstrap, KEPT, 1)
+    end = time.monotonic() + (NO_RESERVE_SECONDS if ballast.real and not alone else 0)
+    while time.monotonic() < end:
+        for node in victims:
+            ballast.take_reserve(node)
         read_partition(cluster.bootstrap, KEPT, 1)
     before = load.acknowledged
     for node in victims:

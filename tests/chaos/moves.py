@@ -2,14 +2,15 @@
 
 Each round has a random event: a topic is deleted and recreated under the same name, partitions move to other nodes and back, nodes are killed,
 paused, or all killed at once and restarted, a disk is lost and replaced, a broker is added or removed. Meanwhile the clients of
-`tests.chaos.small_logs` never pause, and their partitions move, too. Every acknowledged record must exist at its offset; no node may have a replica
-that the metadata does not assign to it; every partition needs a leader; all nodes must have the same metadata.
-The seed determines all events, but not the timing.
+`tests.chaos.small_logs` never pause, and their partitions move, too. Every acknowledged record must exist at its offset; every move must end;
+no node may have a replica, or in the end its files, that the metadata does not assign to it; every partition needs a leader;
+all nodes must have the same metadata. The seed determines all events, but not the timing.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import shutil
 import signal
@@ -27,11 +28,13 @@ from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 
 from broker.metadata.operations import UnregisterBroker
+from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
 from tests.integration.support import QUIET
 from tests.integration.test_membership import leader_of_metadata, submit
 from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
+from tests.wire import Wire
 from wal.entry import META_TOPIC
 
 NODES = 4
@@ -49,6 +52,20 @@ SETTLE_S = 90.0
 def replicas_of(node: int, partitions: list[dict[str, Any]]) -> int:
     """Return how many replicas a node must hold: its partitions, and one of `__meta`. Every node has that one, but only voters are listed for it."""
     return 1 + sum(node in one["replicas"] for one in partitions if one["topic"] != META_TOPIC)
+
+
+def identities_of(node: NodeProcess) -> tuple[set[tuple[int, int]], dict[str | None, bytes]]:
+    """The brokers with their ports, and the id of each topic, as this node knows them."""
+    with Wire(node.kafka) as wire:
+        found = wire.send(MetadataRequest(topics=None), MetadataResponse, 12)
+    return {(broker.node_id, broker.port) for broker in found.brokers}, {topic.name: topic.topic_id for topic in found.topics}
+
+
+def left_over(node: NodeProcess, partitions: list[dict[str, Any]]) -> list[Path]:
+    """Segments of partitions that the metadata does not assign to this node."""
+    assigned = {(one["topic"], one["partition"]) for one in partitions if node.node in one["replicas"] or one["topic"] == META_TOPIC}
+    segments = (node.directory / "data" / "wal").glob("*/wal_*.log")
+    return [path for path in segments if (path.parent.name, int(path.name.split("_")[1])) not in assigned]
 
 
 class Ledger:
@@ -103,6 +120,7 @@ class Rounds:
         self.ledger = Ledger(cluster.bootstrap)
         self.load = Load(cluster.bootstrap, LOAD_RATE)
         self.newest = NODES
+        self.targets: dict[str, list[int]] = {}  # replicas by topic, of moves that have not been seen complete
         self.admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
         self.kinds: dict[str, Callable[[], None]] = {
             "remake": self.remake,
@@ -144,9 +162,12 @@ class Rounds:
         target = self.random.sample(sorted(self.cluster.nodes), 3)
         client = KafkaAdminClient(bootstrap_servers=self.cluster.bootstrap.split(","))
         try:
-            client.alter_partition_reassignments({TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)})
+            wanted = {TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)}
+            errors = client.alter_partition_reassignments(wanted)
         finally:
             client.close()
+        assert errors == dict.fromkeys(wanted), f"the move to {target} was refused: {errors}"
+        self.targets = dict.fromkeys(topics, sorted(target))
 
     def kill(self) -> None:
         for node in self.random.sample(sorted(self.cluster.nodes), self.random.choice((1, 1, 2))):
@@ -217,12 +238,16 @@ class Rounds:
         return found
 
     def wait_settled(self) -> None:
-        """Wait until all partitions have leaders and are in sync, all nodes return the same metadata, and each has exactly its assigned replicas."""
+        """Wait until all partitions are moved, led and in sync, all nodes return the same metadata, and each has exactly its assigned replicas."""
 
         def settled() -> bool:
             views = [self.partitions(node) for node in self.cluster.nodes]
             shown = [[(p["topic"], p["partition"], p["leader"], sorted(p["replicas"])) for p in view] for view in views]
             self.state = str([(p["topic"], p["partition"], p["leader"], p["replicas"], p["isr"]) for p in views[0]])
+            if any(replicas != self.targets.get(topic, replicas) for topic, _, _, replicas in shown[0]):
+                self.state = f"moves to {self.targets} have not ended: {self.state}"
+                return False
+            self.targets = {}
             same = all(view == shown[0] for view in shown) and all(leader > 0 for _, _, leader, _ in shown[0])
             if not same or any(sorted(p["isr"]) != sorted(p["replicas"]) for p in views[0] if p["topic"] != META_TOPIC):
                 return False
@@ -232,7 +257,9 @@ class Rounds:
                 if held != wanted:
                     self.state = f"node {number} holds {held} replicas, the metadata gives it {wanted}: {self.state}"
                     return False
-            return True
+            identities = [identities_of(node) for node in self.cluster.nodes.values()]
+            self.state = f"brokers and topic ids, by node: {identities}"
+            return all(one == identities[0] for one in identities)
 
         self.state = ""
         try:
@@ -249,6 +276,14 @@ class Rounds:
                     lost.append(f"{topic}-{partition}: {len(missing)} of {len(wanted)} acknowledged records are gone, the first is {min(missing)!r}")
         return lost
 
+    def check_files(self) -> list[str]:
+        def found() -> list[str]:
+            return [f"left over: {path}" for node in self.cluster.nodes.values() for path in left_over(node, self.partitions(node.node))]
+
+        with contextlib.suppress(AssertionError):
+            wait_until("the files of former replicas to be removed", lambda: not found(), SETTLE_S)
+        return found()
+
     def run(self, rounds: int, kinds: tuple[str, ...]) -> int:
         for topic in TOPICS:
             self.create(topic)
@@ -260,7 +295,7 @@ class Rounds:
             problems = next(filter(None, (self.one_round(number, kinds) for number in range(rounds))), [])
         finally:
             self.load.end()
-        problems = problems or self.load.check(cleaned=False)
+        problems = problems or self.load.check(cleaned=False) + self.check_files()
         print(*problems[:20], *([self.cluster.log_tails(80)] if problems else []), sep="\n")
         print(f"{self.load.acknowledged} records of the load acknowledged, {len(problems)} anomalies")
         return int(bool(problems))

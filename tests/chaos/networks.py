@@ -2,6 +2,7 @@
 
 Each round cuts off the leader of a partition, heals the network, and waits until the cluster is healthy by itself. Reports how long a leader without
 a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked.
+Uses network namespaces where possible, otherwise proxies.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from cli.kafka.connection import Connection
 from tests.chaos import namespaces
 from tests.chaos.history import check
 from tests.chaos.namespaces import CLIENT, Cuts
+from tests.chaos.proxies import Proxies
 from tests.chaos.run import CLIENT as SETTINGS
 from tests.chaos.run import TOPIC, Load, Tail, read_final
 from tests.chaos.small_logs import wait_healthy
@@ -95,7 +97,7 @@ def is_served(connection: Connection, partition: int) -> bool:
     return not connection.send(request, list_offsets.ListOffsetsResponse, 5).topics[0].partitions[0].error_code
 
 
-def seconds_served(cluster: ProcessCluster, victim: int, partition: int, cuts: Cuts, cut: list[tuple[int, int]]) -> tuple[float, float]:
+def seconds_served(cluster: ProcessCluster, victim: int, partition: int, cuts: Cuts | Proxies, cut: list[tuple[int, int]]) -> tuple[float, float]:
     """Cut the network. Returns the seconds until the leader refuses, and until another node has committed an entry and serves.
 
     The old leader must not serve again before the network is healed.
@@ -122,7 +124,7 @@ def round_trip_ms(node: NodeProcess, other: int) -> int:
     return next(int(one.get("round_trip_ms", 0)) for one in json.loads(node.get("/admin/cluster/members")[1]) if one["node_id"] == other)
 
 
-def one_round(cluster: ProcessCluster, cuts: Cuts, kind: str, random: Random) -> tuple[str, float, float]:
+def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: Random) -> tuple[str, float, float]:
     """Cut and heal the network. Returns what happened, and the times of `seconds_served`; 0 if the leader had a majority."""
     partition = random.randrange(PARTITIONS)
     victim = cluster.wait_leader(TOPIC, partition)
@@ -157,13 +159,22 @@ def two_leaders(cluster: ProcessCluster) -> Iterator[str]:
     yield from (f"{group} has the leaders {sorted(nodes)} in term {term}" for (group, term), nodes in found.items() if len(nodes) > 1)
 
 
-def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...] = KINDS, timed: bool = True) -> int:
-    """Returns the number of anomalies. `timed`: waits above the limits are anomalies, too."""
-    random, found = Random(seed), list[str]()
+def network(directory: Path, proxies: bool) -> tuple[ProcessCluster, Cuts | Proxies]:
+    """Nodes that are not started yet, and the network between them."""
+    if proxies:
+        cluster = ProcessCluster(directory, NODES, ENVIRONMENT)
+        return cluster, Proxies(cluster)
     cuts = Cuts(NODES)
     cluster = ProcessCluster(directory, NODES, ENVIRONMENT, host_of=namespaces.address)
     for node in cluster.nodes.values():
         node.program = [*namespaces.prefix(node.node), *node.program]
+    return cluster, cuts
+
+
+def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...], timed: bool, proxies: bool) -> int:
+    """Returns the number of anomalies. `timed`: waits above the limits are anomalies, too."""
+    random, found = Random(seed), list[str]()
+    cluster, cuts = network(directory, proxies)
     with cluster:
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **SETTINGS})
         admin.create_topics([NewTopic(TOPIC, PARTITIONS, NODES)])[TOPIC].result(30)
@@ -209,15 +220,19 @@ def main() -> int:
     parser.add_argument("--kinds", default=",".join(KINDS), help="comma-separated; the default has all")
     parser.add_argument("--untimed", action="store_true", help="for slow machines: only check records and leaders")
     parser.add_argument("--dir", type=Path, help="keep the data here")
+    parser.add_argument("--proxies", action="store_true", help="use them although namespaces are possible")
     options = parser.parse_args()
-    if reason := namespaces.why_unusable():
-        print(f"skipped: {reason}")
-        return 0
-    namespaces.enter("tests.chaos.networks", sys.argv[1:])
+    kinds = tuple(options.kinds.split(","))
+    if reason := "--proxies" if options.proxies else namespaces.why_unusable():
+        print(f"using proxies instead of namespaces ({reason}); the kind 'gone' is skipped, because they cannot cut off clients")
+        kinds = tuple(kind for kind in kinds if kind != "gone")
+        if not kinds:
+            return 0
+    else:
+        namespaces.enter("tests.chaos.networks", sys.argv[1:])
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node is left behind
     with tempfile.TemporaryDirectory(prefix="chronik-networks-") as directory:
-        kinds = tuple(options.kinds.split(","))
-        return 1 if run(options.rounds, options.seed, options.dir or Path(directory), kinds, not options.untimed) else 0
+        return 1 if run(options.rounds, options.seed, options.dir or Path(directory), kinds, not options.untimed, bool(reason)) else 0
 
 
 if __name__ == "__main__":

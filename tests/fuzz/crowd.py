@@ -1,4 +1,4 @@
-"""Connections of hostile clients that send no complete typed requests: half frames, one byte at a time, garbage, no reading, connecting in a loop."""
+"""Connections of hostile clients that send no complete typed requests: half frames, one byte at a time, garbage, slow or no reading, reconnecting."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tests.fuzz.typed import Typed
 PAUSE_SECONDS: Final = 1.0
 """Between two actions of a connection. Thousands of them should not need a core."""
 UNREAD_REQUESTS: Final = 200
+SLOW_BYTES: Final = 512
 _HALF: Final = struct.pack(">ihh", 100_000, 3, 9)
 
 Act = Callable[[asyncio.StreamReader, asyncio.StreamWriter, Random], Awaitable[None]]
@@ -43,6 +44,13 @@ async def never_read(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter
         await asyncio.sleep(10 * PAUSE_SECONDS)
 
 
+async def read_slowly(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, _rng: Random) -> None:
+    """Ask for much, and read a little each second."""
+    writer.write(Typed(MetadataRequest(topics=None), 9).frame(1) * UNREAD_REQUESTS)
+    while await reader.read(SLOW_BYTES):
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
 async def garbage(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, rng: Random) -> None:
     """Send random bytes, and wait until the node closes the connection."""
     writer.write(rng.choice((b"GET / HTTP/1.1\r\n\r\n", rng.randbytes(100), struct.pack(">i", rng.randint(8, 1000)) + rng.randbytes(1000))))
@@ -53,7 +61,7 @@ async def hang_up(_reader: asyncio.StreamReader, _writer: asyncio.StreamWriter, 
     """Connect and close, again and again."""
 
 
-ACTS: Final[Sequence[Act]] = (half_frame, half_frame, trickle, never_read, garbage, hang_up)
+ACTS: Final[Sequence[Act]] = (half_frame, half_frame, trickle, never_read, read_slowly, garbage, hang_up)
 
 
 async def _one(port: int, act: Act, rng: Random) -> None:

@@ -20,6 +20,7 @@ from multiprocessing import active_children, get_context
 from pathlib import Path
 
 from broker.io.machine import BUDGET_BYTES_MIN
+from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.fuzz.crowd import crowd
 from tests.fuzz.honest import PARTITIONS, Honest
@@ -36,6 +37,8 @@ OWN_BYTES = 100 * MIB
 GROWTH_BYTES_MAX = 228 * MIB
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
+REQUEST_MS_MAX = 50
+"""Longest time of a request on the loop. Like the latency, it is checked only in long runs, which need a quiet machine."""
 LATENCY_FACTOR_MAX = 3.0
 QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
@@ -47,7 +50,7 @@ ENVIRONMENT = {
 _WRONG = re.compile(r"Traceback|unexpected error|InvariantError|AssertionError")
 _CLIENT = re.compile(r"from 127\.0\.0\.1:(\d+)")
 _PAUSE = re.compile(r"event loop paused for \d+ ms, of which it worked (\d+) ms")
-_ELECTED = re.compile(rf"\b(__meta|(?:__consumer_offsets|{HONEST}|{'|'.join(STABLE)})-\d+): Became leader")
+_ELECTED = re.compile(rf"\b(__meta|(?:__consumer_offsets|__transaction_state|{HONEST}|{'|'.join(STABLE)})-\d+): Became leader")
 
 
 def resident_bytes(node: NodeProcess, what: str = "VmRSS") -> int:
@@ -67,6 +70,9 @@ def prepare(cluster: ProcessCluster) -> None:
     """Create all topics, and wait until their preferred leaders lead."""
     for name in (HONEST, *STABLE, *SCRATCH):
         make_topic(cluster, name, PARTITIONS)
+    with Wire(cluster.nodes[1].kafka, 60.0) as wire:
+        find = FindCoordinatorRequest(key="any", key_type=1)
+        wait_until("a coordinator of transactions", lambda: not wire.send(find, FindCoordinatorResponse, 2).error_code)
 
     def settled() -> bool:
         listed = json.loads(cluster.nodes[1].get("/admin/cluster/partitions")[1])
@@ -123,13 +129,17 @@ def handled(node: NodeProcess) -> int:
     return sum(int(float(count)) for count in re.findall(r"^chronik_requests_total\S+ (\S+)$", node.get("/metrics")[1], re.MULTILINE))
 
 
+def longest_requests(node: NodeProcess) -> list[tuple[float, str]]:
+    """(milliseconds, API) of the longest time that a request has held the event loop, longest first."""
+    found = re.findall(r'^chronik_request_loop_seconds_max\{api="(\w+)"\} (\S+)$', node.get("/metrics")[1], re.MULTILINE)
+    return sorted(((1000 * float(seconds), api) for api, seconds in found), reverse=True)
+
+
 def slowest_requests(node: NodeProcess, count: int = 6) -> str:
     """The APIs whose requests have held the event loop longest at a time, with the total."""
     text = node.get("/metrics")[1]
     total = dict(re.findall(r'^chronik_request_loop_seconds_total\{api="(\w+)"\} (\S+)$', text, re.MULTILINE))
-    longest = re.findall(r'^chronik_request_loop_seconds_max\{api="(\w+)"\} (\S+)$', text, re.MULTILINE)
-    longest.sort(key=lambda found: -float(found[1]))
-    return ", ".join(f"{api} {1000 * float(most):.0f} ms ({float(total[api]):.1f} s)" for api, most in longest[:count])
+    return ", ".join(f"{api} {most_ms:.0f} ms ({float(total[api]):.1f} s)" for most_ms, api in longest_requests(node)[:count])
 
 
 def _lower_priority(idle: bool) -> None:
@@ -187,6 +197,8 @@ def hostile(
         found.append(f"only {attack.sent} of {requests} requests were sent")
     if measures_latency and meanwhile_s > LATENCY_FACTOR_MAX * before_s:
         found.append(f"the honest client's p99 was {meanwhile_s / before_s:.1f} times its quiet value")
+    for node in (node for node in nodes if measures_latency and node.running):
+        found += [f"node {node.node}: {api} held the loop for {ms:.0f} ms" for ms, api in longest_requests(node) if ms > REQUEST_MS_MAX]
     return found
 
 
