@@ -1,4 +1,4 @@
-"""A proxy in front of the Raft port of each node, whose connections can be cut or slowed down in each direction. For machines without namespaces.
+"""A proxy in front of the Raft port of each node, whose connections can be cut or slowed down in each direction. For Linux without namespaces.
 
 A cut holds data back until it is healed, as TCP does with lost packets. Connections of clients cannot be cut.
 """
@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import threading
 import time
 from functools import partial
-
-import psutil
+from pathlib import Path
 
 from tests.chaos.namespaces import DELAY_MS
 from tests.processes import LOOPBACK, NodeProcess, ProcessCluster, free_ports
@@ -52,10 +52,13 @@ class Proxies:
 
     def _owner(self, port: int) -> int:
         """The node whose connection has this local port, 0 if it has closed it already."""
+        table = b"".join(path.read_bytes() for path in Path("/proc/net").glob("tcp*"))  # psutil would need a core for this
+        sockets = {f"socket:[{int(inode)}]" for inode in re.findall(rb": \w+:%04X \S+ 01 (?:\S+ +){5}(\d+)" % port, table)}
         for node in self._nodes:
-            with contextlib.suppress(psutil.Error):
-                if node.running and any(one.laddr and one.laddr.port == port for one in psutil.Process(node.pid).net_connections("tcp")):
-                    return node.node
+            for descriptor in Path(f"/proc/{node.pid}/fd").iterdir() if node.running else ():
+                with contextlib.suppress(OSError):
+                    if str(descriptor.readlink()) in sockets:
+                        return node.node
         return 0
 
     async def _serve(self, node: NodeProcess, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
