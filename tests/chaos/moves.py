@@ -121,7 +121,7 @@ class Rounds:
         self.load = Load(cluster.bootstrap, LOAD_RATE)
         self.newest = NODES
         self.targets: dict[str, list[int]] = {}  # replicas by topic, of moves that have not been seen complete
-        self.admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+        self.renew_admin()
         self.kinds: dict[str, Callable[[], None]] = {
             "remake": self.remake,
             "move": self.move,
@@ -132,6 +132,10 @@ class Rounds:
             "replace disk": self.replace_disk,
             "add or remove a broker": lambda: self.add_broker() if len(cluster.nodes) == NODES else self.remove_broker(),
         }
+
+    def renew_admin(self) -> None:
+        """An idle librdkafka client keeps waiting for the broker that it knows as the controller, also if that was removed."""
+        self.admin = AdminClient({"bootstrap.servers": self.cluster.bootstrap, **QUIET})
 
     def create(self, topic: str) -> None:
         self.admin.create_topics([NewTopic(topic, PARTITIONS, 3)])[topic].result(30)
@@ -224,6 +228,7 @@ class Rounds:
         assert "was removed from the cluster" in leaving.log_tail() and not self.cluster.surprises(), self.cluster.log_tails()
         del self.cluster.nodes[leaving.node]
         shutil.rmtree(leaving.directory)
+        self.renew_admin()
 
     def start_again(self) -> None:
         for node in self.cluster.nodes.values():
