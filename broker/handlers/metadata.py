@@ -209,11 +209,12 @@ class MetadataHandler:
         for broker in image.brokers.values():
             host, port = services.address(broker, request)
             brokers.append(MetadataResponseBroker(node_id=broker.node_id, host=host, port=port, rack=broker.rack))
-        controller_id = services.broker.controller.controller_id
+        # Every broker accepts changes, so this one stands in during an election. After -1, librdkafka would wait without asking again.
+        candidates = services.broker.controller.controller_id, services.broker.node_id
         response = MetadataResponse(
             brokers=brokers,
             cluster_id=image.cluster_id or None,
-            controller_id=controller_id if controller_id in image.brokers else -1,
+            controller_id=next((node for node in candidates if node in image.brokers), -1),
         )
         if body.include_cluster_authorized_operations:
             response.cluster_authorized_operations = cluster_operations(rights)

@@ -53,6 +53,13 @@ def test_returns_all_topics_with_leaders_and_brokers(world: World, version: int)
         assert response.topics[0].topic_id == ID
 
 
+@pytest.mark.parametrize(("controller", "named"), [(2, 2), (-1, 1), (7, 1)])
+def test_the_broker_names_itself_while_it_knows_no_controller(world: World, controller: int, named: int) -> None:
+    """After -1, an admin request of librdkafka timed out although the election had long ended."""
+    world.broker.controller.controller_id = controller
+    assert world.client().call(MetadataRequest(topics=[]), MetadataResponse, 9).controller_id == named
+
+
 def test_an_empty_list_returns_no_topics(world: World) -> None:
     assert world.client().call(MetadataRequest(topics=[]), MetadataResponse, 1).topics == []
 
