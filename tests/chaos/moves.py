@@ -28,6 +28,7 @@ from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 
 from broker.metadata.operations import UnregisterBroker
+from broker.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
@@ -59,6 +60,12 @@ def identities_of(node: NodeProcess) -> tuple[set[tuple[int, int]], dict[str | N
     with Wire(node.kafka) as wire:
         found = wire.send(MetadataRequest(topics=None), MetadataResponse, 12)
     return {(broker.node_id, broker.port) for broker in found.brokers}, {topic.name: topic.topic_id for topic in found.topics}
+
+
+def is_moving(node: NodeProcess) -> bool:
+    with Wire(node.kafka) as wire:
+        found = wire.send(ListPartitionReassignmentsRequest(topics=None), ListPartitionReassignmentsResponse, 0)
+    return bool(found.error_code or found.topics)
 
 
 def left_over(node: NodeProcess, partitions: list[dict[str, Any]]) -> list[Path]:
@@ -249,7 +256,7 @@ class Rounds:
             views = [self.partitions(node) for node in self.cluster.nodes]
             shown = [[(p["topic"], p["partition"], p["leader"], sorted(p["replicas"])) for p in view] for view in views]
             self.state = str([(p["topic"], p["partition"], p["leader"], p["replicas"], p["isr"]) for p in views[0]])
-            if any(replicas != self.targets.get(topic, replicas) for topic, _, _, replicas in shown[0]):
+            if any(replicas != self.targets.get(topic, replicas) for topic, _, _, replicas in shown[0]) or is_moving(self.cluster.nodes[1]):
                 self.state = f"moves to {self.targets} have not ended: {self.state}"
                 return False
             self.targets = {}

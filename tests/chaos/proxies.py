@@ -50,10 +50,10 @@ class Proxies:
         self._cut.clear()
         self._slow.clear()
 
-    def _owner(self, port: int) -> int:
-        """The node whose connection has this local port, 0 if it has closed it already."""
+    def _owner(self, local: int, remote: int) -> int:
+        """The node whose connection has these ports, 0 if it has closed it already."""
         table = b"".join(path.read_bytes() for path in Path("/proc/net").glob("tcp*"))  # psutil would need a core for this
-        sockets = {f"socket:[{int(inode)}]" for inode in re.findall(rb": \w+:%04X \S+ 01 (?:\S+ +){5}(\d+)" % port, table)}
+        sockets = {f"socket:[{int(inode)}]" for inode in re.findall(rb": \w+:%04X \w+:%04X 01 (?:\S+ +){5}(\d+)" % (local, remote), table)}
         for node in self._nodes:
             for descriptor in Path(f"/proc/{node.pid}/fd").iterdir() if node.running else ():
                 with contextlib.suppress(OSError):
@@ -64,7 +64,7 @@ class Proxies:
     async def _serve(self, node: NodeProcess, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._handlers.add(asyncio.current_task())
         with contextlib.closing(writer), contextlib.suppress(OSError):
-            if caller := await asyncio.to_thread(self._owner, writer.get_extra_info("peername")[1]):
+            if caller := await asyncio.to_thread(self._owner, writer.get_extra_info("peername")[1], writer.get_extra_info("sockname")[1]):
                 there, back = (caller, node.node), (node.node, caller)
                 await self._wait_until_open(there, back)
                 node_reader, node_writer = await asyncio.open_connection(LOOPBACK, node.raft)

@@ -15,7 +15,7 @@ from tests.fuzz.typed import Typed
 PAUSE_SECONDS: Final = 1.0
 """Between two actions of a connection. Thousands of them should not need a core."""
 UNREAD_REQUESTS: Final = 200
-SLOW_BYTES: Final = 512
+SLOW_BYTES: Final = 4096
 _HALF: Final = struct.pack(">ihh", 100_000, 3, 9)
 
 Act = Callable[[asyncio.StreamReader, asyncio.StreamWriter, Random], Awaitable[None]]
@@ -45,9 +45,11 @@ async def never_read(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 
 
 async def read_slowly(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, _rng: Random) -> None:
-    """Ask for much, and read a little each second."""
-    writer.write(Typed(MetadataRequest(topics=None), 9).frame(1) * UNREAD_REQUESTS)
+    """Ask for as much as `never_read`, and read a small part of it each second."""
+    requests = Typed(MetadataRequest(topics=None), 9).frame(1) * (UNREAD_REQUESTS // 10)
+    writer.write(requests)
     while await reader.read(SLOW_BYTES):
+        writer.write(requests)
         await asyncio.sleep(PAUSE_SECONDS)
 
 
