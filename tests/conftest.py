@@ -17,7 +17,6 @@ pytest_plugins = ["chronik.pytest_plugin"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 LONGEST = (
-    "integration/test_operations_pages.py",
     "integration/test_kraft_ctl_page.py",
     "integration/test_chaos.py",
     "integration/test_programs.py",

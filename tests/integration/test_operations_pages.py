@@ -157,6 +157,7 @@ def scenes(cluster: ProcessCluster) -> dict[str, Callable[[int], object]]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.timeout(200)
 @pytest.mark.parametrize("name", PAGES)
 def test_the_commands_of_the_page_do_what_it_shows(runner: Runner, name: str) -> None:

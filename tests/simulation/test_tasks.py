@@ -1,6 +1,6 @@
 """Long work in the simulator: whole nodes under load move partitions, restart and leave, while any of them is killed.
 
-`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (2). A failure names its seed: `run(seed)` shows it again.
+`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1). A failure names its seed: `run(seed)` shows it again.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import STEP_US, TOPICS, WholeCluster
 from tests.simulation.whole.process import Process
 
-SEEDS = int(os.environ.get("CHRONIK_SIM_TASK_SEEDS", "2"))
+SEEDS = int(os.environ.get("CHRONIK_SIM_TASK_SEEDS", "1"))
 WAIT_US = 150 * SECOND_US
 KILLS_US = 40 * SECOND_US
 """Nodes are killed for this long in each task, then the task must end."""

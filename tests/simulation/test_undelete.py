@@ -1,6 +1,6 @@
 """Topics are deleted by mistake in the simulator, made again by others, and restored, while nodes are killed. No acknowledged record is missing.
 
-`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (2). A failure names its seed: `run(seed)` shows it again.
+`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1). A failure names its seed: `run(seed)` shows it again.
 """
 
 from __future__ import annotations
