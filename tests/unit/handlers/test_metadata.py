@@ -7,7 +7,9 @@ import asyncio
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.isolation import ASKS_MAX
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX
+from broker.metadata.image import BrokerImage
 from broker.metadata.operations import NewTopic
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.unit.handlers.fakes import World, decode_answer
@@ -58,6 +60,21 @@ def test_the_broker_names_itself_while_it_knows_no_controller(world: World, cont
     """After -1, an admin request of librdkafka timed out although the election had long ended."""
     world.broker.controller.controller_id = controller
     assert world.client().call(MetadataRequest(topics=[]), MetadataResponse, 9).controller_id == named
+
+
+@pytest.mark.parametrize(
+    ("controller", "alive", "names", "closed"),
+    [(-1, {1}, ["events"], True), (-1, {1}, [], False), (-1, {1, 2}, ["events"], False), (2, {1}, ["events"], False)],
+)
+def test_a_broker_that_is_cut_off_sends_clients_away(world: World, controller: int, alive: set[int], names: list[str], closed: bool) -> None:
+    """librdkafka kept asking it for leaders until the network was healed."""
+    broker, client = world.broker, world.client()
+    broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
+    broker.controller.controller_id, broker.administration.running = controller, frozenset(alive)
+    for _ in range(ASKS_MAX):
+        assert not client.transport.closing
+        assert len(client.call(ask(*names), MetadataResponse, 9).topics) == len(names)
+    assert client.transport.closing == closed
 
 
 def test_an_empty_list_returns_no_topics(world: World) -> None:
