@@ -247,7 +247,9 @@ class LargeRequests:
                 await turn_of(request)
                 if request.done:
                     return  # the client has disconnected
-                response = await self._handle_part(_part_of(request, body, continues=bool(responses)), handle)
+                part = _part_of(request, body, continues=bool(responses))
+                response = await self._handle_part(part, handle)
+                request.close_after |= part.close_after
                 if response is None:
                     request.close()
                     return
@@ -271,7 +273,7 @@ class LargeRequests:
             self._memory.add(-sum(map(sys.getsizeof, messages)))
 
     async def _handle_part(self, part: Request, handle: Handler) -> bytes | None:
-        """Return the body of the handler's response. None if it closes the connection."""
+        """Return the body of the handler's response. None if there is none."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         part.ended = lambda _: None if ended.done() else ended.set_result(None)
 
@@ -283,7 +285,7 @@ class LargeRequests:
 
         await self._dispatcher.supervise(part, until_ended())
         part.on_end = part.error_response = None  # they refer back to the part; saves the garbage collector work
-        return None if part.close_after or not part.parts else b"".join(part.parts)[part.head_bytes :]
+        return None if not part.parts else b"".join(part.parts)[part.head_bytes :]
 
 
 def _part_of(request: Request, body: Buffer, continues: bool = False) -> Request:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.isolation import Isolation
+from broker.handlers.isolation import close_if_cut_off
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
 from broker.handlers.permissions import allowed_operations, cluster_operations
@@ -64,18 +64,17 @@ class MetadataHandler:
     response depends on: API version, the address that the client has connected to, its rights, and the bytes of the request.
     """
 
-    __slots__ = ("_cache", "_cache_bytes", "_isolation", "_next", "_services", "_state")
+    __slots__ = ("_cache", "_cache_bytes", "_next", "_services", "_state")
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._isolation = Isolation(services.broker)
         self._state: tuple[int, int, int] = (-1, -1, -1)
         self._cache: dict[CacheKey, bytes] = {}
         self._cache_bytes = 0
         self._next: WeakValueDictionary[CacheKey, _Shared] = WeakValueDictionary()
 
     def handle(self, request: Request) -> Coroutine[Any, Any, None] | None:
-        self._isolation.on_metadata(request)
+        close_if_cut_off(self._services.broker, request)
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
         key = (request.api_version, connection.local_host, connection.local_port, rights, bytes(request.buffer[request.position :]))

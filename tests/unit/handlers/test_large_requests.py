@@ -27,6 +27,7 @@ from broker.handlers.large_requests import (
     split,
 )
 from broker.handlers.turns import RankedLock
+from broker.metadata.image import BrokerImage
 from broker.protocol._generated import (
     add_partitions_to_txn,
     alter_replica_log_dirs,
@@ -290,3 +291,13 @@ async def test_a_transaction_cannot_add_more_partitions_at_once_than_belong_toge
     client.send(24, 3, add_partitions_to_txn.AddPartitionsToTxnRequest(v3_and_below_transactional_id="x", v3_and_below_topics=[topic]).encode(3))
     await until(lambda: client.answers() or client.transport.closing)
     assert "5001 elements belong together" in caplog.text
+
+
+async def test_a_broker_that_is_cut_off_answers_all_parts_before_it_closes() -> None:
+    world = World()
+    broker, client = world.broker, world.client()
+    broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
+    broker.controller.controller_id, broker.administration.running = -1, frozenset({1})
+    topics = [MetadataRequestTopic(name=f"topic-with-a-long-name-{number}") for number in range(200)]
+    response = await client.acall(MetadataRequest(topics=topics, allow_auto_topic_creation=False), MetadataResponse, 9)
+    assert len(response.topics) == len(topics) and client.transport.closing

@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.isolation import ASKS_MAX
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX
 from broker.metadata.image import BrokerImage
 from broker.metadata.operations import NewTopic
@@ -71,9 +70,7 @@ def test_a_broker_that_is_cut_off_sends_clients_away(world: World, controller: i
     broker, client = world.broker, world.client()
     broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
     broker.controller.controller_id, broker.administration.running = controller, frozenset(alive)
-    for _ in range(ASKS_MAX):
-        assert not client.transport.closing
-        assert len(client.call(ask(*names), MetadataResponse, 9).topics) == len(names)
+    assert len(client.call(ask(*names), MetadataResponse, 9).topics) == len(names)
     assert client.transport.closing == closed
 
 
