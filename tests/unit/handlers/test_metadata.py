@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -71,6 +72,20 @@ def test_a_broker_that_is_cut_off_sends_clients_away(world: World, controller: i
     broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
     broker.controller.controller_id, broker.administration.running = controller, frozenset(alive)
     assert len(client.call(ask(*names), MetadataResponse, 9).topics) == len(names)
+    assert client.transport.closing == closed
+
+
+@pytest.mark.parametrize(("replica", "closed"), [(1, False), (2, True)])
+@pytest.mark.parametrize("asked", [MetadataRequestTopic(name="events"), MetadataRequestTopic(name=None, topic_id=ID)])
+def test_a_broker_that_is_cut_off_keeps_the_clients_that_it_can_serve(world: World, asked: MetadataRequestTopic, replica: int, closed: bool) -> None:
+    """Requests that followed Metadata on the connection were dropped, although the partition needs no other broker."""
+    broker, client = world.broker, world.client()
+    events = broker.image.topics["events"]
+    events = replace(events, partitions=(replace(events.partitions[0], replicas=(replica,)), *events.partitions[1:]))
+    brokers = {**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")}
+    broker.change_image(brokers=brokers, topics={"events": events}, topics_by_id={ID: events})
+    broker.controller.controller_id, broker.administration.running = -1, frozenset({1})
+    client.call(MetadataRequest(topics=[asked]), MetadataResponse, 12)
     assert client.transport.closing == closed
 
 
