@@ -7,9 +7,11 @@ partitions of a transaction are added or none: if one is refused, the others get
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from broker.coordinator.transactions.state import TopicPartition
 from broker.errors import ErrorCode
+from broker.handlers.long_responses import Steps
 from broker.handlers.routes import Reply, callback_route
 from broker.handlers.services import Services
 from broker.handlers.transactions import fenced_code, partition_errors
@@ -45,26 +47,29 @@ def handle(services: Services, request: Request, body: AddPartitionsToTxnRequest
             producer_epoch=body.v3_and_below_producer_epoch,
             topics=body.v3_and_below_topics,
         )
-        _add_or_verify(
-            services,
-            single,
-            lambda errors: reply(AddPartitionsToTxnResponse(results_by_topic_v3_and_below=_topics(single.topics, errors, version))),
-        )
-        return
-    results = [AddPartitionsToTxnResult(transactional_id=one.transactional_id) for one in body.transactions]
-    waiting = 1 + len(results)
+        transactions = [single]
+    else:
+        transactions = body.transactions
+    found: dict[int, dict[TopicPartition, ErrorCode]] = {}
+
+    def build() -> Steps[AddPartitionsToTxnResponse]:
+        results = []
+        for place, one in enumerate(transactions):
+            yield len(one.topics) + len(found[place])
+            results.append(AddPartitionsToTxnResult(transactional_id=one.transactional_id, topic_results=_topics(one.topics, found[place], version)))
+        if version < FIRST_VERSION_BATCHED:
+            return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results[0].topic_results)
+        return AddPartitionsToTxnResponse(results_by_transaction=results)
 
     def done(place: int, errors: dict[TopicPartition, ErrorCode]) -> None:
-        nonlocal waiting
-        if place >= 0:
-            results[place].topic_results = _topics(body.transactions[place].topics, errors, version)
-        waiting -= 1
-        if not waiting:
-            reply(AddPartitionsToTxnResponse(results_by_transaction=results))
+        found[place] = errors
+        if len(found) == len(transactions):
+            reply(build)
 
-    for place, transaction in enumerate(body.transactions):
-        _add_or_verify(services, transaction, lambda errors, place=place: done(place, errors))  # type: ignore[misc]
-    done(-1, {})
+    for place, transaction in enumerate(transactions):
+        _add_or_verify(services, transaction, partial(done, place))
+    if not transactions:
+        reply(build)
 
 
 def _add_or_verify(services: Services, asked: AddPartitionsToTxnTransaction, done: Errors) -> None:

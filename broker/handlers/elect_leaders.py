@@ -6,10 +6,12 @@ elections are refused: Raft never elects a replica that lacks acknowledged recor
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.handlers.turns import in_turns
@@ -59,7 +61,9 @@ async def handle(services: Services, request: Request, body: ElectLeadersRequest
     elect = _refuse_unclean if body.election_type == _UNCLEAN else _elect
     outcomes = await in_turns(elect(services, topic, partition, timeout_ms) for topic, partition in asked)
     topics: dict[str, ReplicaElectionResult] = {}
-    for (name, partition), outcome in zip(asked, outcomes, strict=True):
+    for number, ((name, partition), outcome) in enumerate(zip(asked, outcomes, strict=True), 1):
+        if number % ELEMENTS_PER_TURN == 0:
+            await asyncio.sleep(0)
         if body.topic_partitions is None and outcome.code == ErrorCode.ELECTION_NOT_NEEDED:
             continue
         topic = topics.setdefault(name, ReplicaElectionResult(topic=name))

@@ -293,6 +293,16 @@ async def test_a_transaction_cannot_add_more_partitions_at_once_than_belong_toge
     assert "5001 elements belong together" in caplog.text
 
 
+async def test_the_results_for_thousands_of_partitions_of_a_transaction_are_built_in_another_turn() -> None:
+    client, topic = World().client(), add_partitions_to_txn.AddPartitionsToTxnTopic(name="t", partitions=list(range(4_000)))
+    request = add_partitions_to_txn.AddPartitionsToTxnRequest(v3_and_below_transactional_id="x", v3_and_below_topics=[topic])
+    client.send(24, 3, request.encode(3))
+    assert not client.answers()
+    await until(client.answers)
+    response = await client.acall(request, add_partitions_to_txn.AddPartitionsToTxnResponse, 3)
+    assert [one.partition_index for one in response.results_by_topic_v3_and_below[0].results_by_partition] == topic.partitions
+
+
 async def test_a_broker_that_is_cut_off_answers_all_parts_before_it_closes() -> None:
     world = World()
     broker, client = world.broker, world.client()
