@@ -91,6 +91,15 @@ class Elections:
             peer.following.discard(group.group_id)
             group.followed = None
 
+    def leader_resigned(self, group: RaftGroup, term: int) -> None:
+        """The followed peer no longer leads the group. A newer term has a candidate already, which gets a whole timeout.
+
+        Otherwise the timeout counts from the leader's last message for this group: one that hears nobody has sent heartbeats for a timeout in vain.
+        """
+        self.unfollow(group)
+        quiet_ms = self._context.clock.now_ms() - group.contact_ms if term == group.core.term else 0
+        self.arm(group, min(quiet_ms, self._timing.election_timeout_min))
+
     def _clear_orphan(self, group: RaftGroup) -> None:
         if group.orphaned_by is not None:
             group.orphaned_by.orphans.discard(group.group_id)

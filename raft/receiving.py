@@ -131,8 +131,7 @@ class Receiving:
         if kind == MessageType.HEARTBEAT_RESPONSE:
             # On the session that the peer opened this means: the peer no longer leads this group.
             if group.followed is peer and message.term >= core.term:
-                elections.unfollow(group)
-                elections.arm(group)
+                elections.leader_resigned(group, message.term)
             if message.term > core.term:
                 core.step(message, elections.leader_alive(group))
         elif kind in (PRE_VOTE, VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:

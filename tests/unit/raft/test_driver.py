@@ -150,6 +150,21 @@ class TestLosingLeadership:
         assert [kind for kind in TimerKind if timers.is_armed(GROUP, kind)] == [TimerKind.ELECTION]
 
 
+class TestALeaderThatResigns:
+    @pytest.mark.parametrize(("term", "quiet_ms", "earliest_ms"), [(1, 1_000, 0), (1, 400, 600), (2, 1_000, 1_000)])
+    def test_the_timeout_counts_from_its_last_message_unless_an_election_runs(self, stage: Stage, term: int, quiet_ms: int, earliest_ms: int) -> None:
+        """A leader that only stopped hearing was replaced after two timeouts: its own, and then that of its followers."""
+        stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+        stage.settle()
+        for beat in range(quiet_ms // 100):
+            stage.advance(100)
+            stage.beat(2, 2 + beat)
+        stage.receive(2, Message(MessageType.HEARTBEAT_RESPONSE, 2, 1, term, reject=True))
+        start = stage.clock.now
+        stage.clock_until(lambda: stage.core.role == Role.PRE_CANDIDATE, 5_000)
+        assert earliest_ms <= stage.clock.now - start <= earliest_ms + 550
+
+
 class TestDamage:
     def test_a_replica_whose_term_is_lost_is_quarantined(self, stage: Stage) -> None:
         """The flush with the last hard state was damaged, but recovery finds the log complete."""
