@@ -55,7 +55,7 @@ def admin(cluster: ProcessCluster, *arguments: str, json_output: bool = True) ->
     return json.loads(printed.getvalue()) if json_output else printed.getvalue()
 
 
-def refused(cluster: ProcessCluster, error: str, *arguments: str) -> None:
+def refused(cluster: ProcessCluster, error: str | None, *arguments: str) -> None:
     with pytest.raises(Failed, match=error):
         admin(cluster, *arguments)
 
@@ -185,7 +185,7 @@ def test_groups(cluster: ProcessCluster) -> None:
     for how, offset in ((("-s", "latest"), 10), (("--to-offset", "5"), 5), (("--by-duration", "PT1H"), 0)):
         reset = admin(cluster, "groups", "reset-offsets", "-g", "simple", "-p", "orders:0", *how)
         assert reset == {"orders": {"0": {"error": "NoError", "offset": offset}}}
-    refused(cluster, "", "groups", "reset-offsets", "-g", "live", "-p", "orders:0", "-s", "earliest")  # the tool logs the reason
+    refused(cluster, None, "groups", "reset-offsets", "-g", "live", "-p", "orders:0", "-s", "earliest")  # the tool logs the reason
     assert admin(cluster, "groups", "delete-offsets", "-g", "simple", "-p", "orders:1") == {"orders:1": "NoError"}
     assert set(admin(cluster, "groups", "list-offsets", "-g", "simple")["orders"]) == {"0"}
     assert admin(cluster, "groups", "delete-offsets", "-g", "live", "-p", "orders:1") == {"orders:1": "GroupSubscribedToTopicError"}

@@ -181,7 +181,7 @@ def test_new_replica_catches_up_with_a_compacted_log(cluster: ProcessCluster) ->
 
 @pytest.mark.skipif(sys.platform != "linux", reason="no process is started elsewhere")
 def test_a_large_log_is_compacted_by_another_process(cluster: ProcessCluster) -> None:
-    topic, size = "large", 3 * HELPER_BYTES // 2
+    topic, size = "large", 2 * HELPER_BYTES
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
     admin.create_topics([NewTopic(topic, 1, 3, config={**CONFIG, "min.cleanable.dirty.ratio": "1"})])[topic].result(30)  # not yet
     source = random.Random(5)
@@ -193,7 +193,8 @@ def test_a_large_log_is_compacted_by_another_process(cluster: ProcessCluster) ->
         producer.produce(topic, expected[key], key)
         producer.poll(0)
     assert producer.flush(60) == 0
-    wait_until("large logs on all nodes", lambda: all(disk_bytes(node, topic) > HELPER_BYTES + (1 << 20) for node in cluster.nodes.values()))
+    # The last segment is not compacted, and one entry can have megabytes.
+    wait_until("large logs on all nodes", lambda: all(disk_bytes(node, topic) > 3 * HELPER_BYTES // 2 for node in cluster.nodes.values()))
     change = ConfigEntry("min.cleanable.dirty.ratio", "0.01", incremental_operation=AlterConfigOpType.SET)
     resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[change])
     admin.incremental_alter_configs([resource])[resource].result(30)
