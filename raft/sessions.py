@@ -60,6 +60,7 @@ class Sessions:
         if incarnation > peer.incarnation:
             if peer.incarnation:
                 self._elections.release_followers(peer)  # a new process leads no group
+                self._events.on_peer_lost(node)
             peer.incarnation = incarnation
         peer.refused = False
         if not outgoing:
@@ -69,6 +70,8 @@ class Sessions:
                 self._elections.release_followers(peer)
                 peer.heard_ms = self._context.clock.now_ms()
                 peer.suspected = False  # it announces its groups again
+            if peer.out[Lane.CONTROL]:
+                self._post.repeat_news(peer)  # if its connection was refused, it has taken us for dead
             return
         peer.outgoing_reset(lane)
         peer.out[lane] = True

@@ -84,6 +84,7 @@ class LeaderTable:
     def observe(self, source: int, news: LeaderNews) -> None:
         """Store a report of node `source` about a group that it leads, or no longer leads."""
         self._ended.discard(source)
+        self._silent.pop(source, None)  # a new session ends the silence without `node_heard`
         known = self._groups.get(news.group, _UNKNOWN)
         if news.leader == NO_LEADER:
             if self._gone.get(news.group) == source and known.term <= news.term:

@@ -175,6 +175,16 @@ def test_a_node_that_responds_again_still_leads_the_groups_that_a_report_has_end
     assert table.leader_of(H) == (-1, 3), "it has stepped down meanwhile"
 
 
+def test_a_node_that_was_silent_before_its_new_session_still_leads_when_it_responds() -> None:
+    """After a one-way cut, a node named no leader for good: it heard the leader half a second before it could reach it."""
+    table = LeaderTable(9)
+    table.node_silent(1)
+    table.observe(1, LeaderNews(G, 3, 1, (1, 2)))
+    table.report(1, {})
+    table.node_responds(1)
+    assert table.leader_of(G) == (1, 3)
+
+
 def test_a_restarted_node_does_not_lead_groups_that_a_report_has_ended() -> None:
     table = LeaderTable(9)
     table.observe(1, LeaderNews(G, 3, 1, (1, 2)))
