@@ -17,7 +17,6 @@ pytest_plugins = ["chronik.pytest_plugin"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 LONGEST = (
-    "integration/test_kraft_ctl_page.py",
     "integration/test_chaos.py",
     "integration/test_programs.py",
     "integration/test_compaction.py",
@@ -30,7 +29,6 @@ LONGEST = (
     "integration/test_forced_recovery.py",
     "packaging/test_install.py",
     "testing/test_examples.py",
-    "integration/test_benchmarks.py",
     "integration/test_hostile_requests.py",
     "integration/test_first_moments.py",
     "integration/test_operations.py",

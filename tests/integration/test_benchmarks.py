@@ -27,6 +27,7 @@ def _command(tmp_path: Path, *more: str) -> list[str]:
     return [sys.executable, "-m", "benchmarks", *small, *more]
 
 
+@pytest.mark.long
 def test_a_tiny_run_measures_reports_and_is_resumed(tmp_path: Path) -> None:
     output = tmp_path / "run.json"
     command = _command(tmp_path, "--part", "latency", "--only", "at 1,000/s", "--output", str(output))
@@ -79,6 +80,7 @@ def test_ctrl_c_leaves_no_process_and_no_file_behind(tmp_path: Path) -> None:
         harness.wait()
 
 
+@pytest.mark.long
 def test_two_versions_are_compared(tmp_path: Path) -> None:
     small = ["--only", "100 B", "--scale", "0.005", "--starts", "1", "--rounds", "1", "--dir", str(tmp_path)]
     command = [sys.executable, "-m", "benchmarks.versions", "--other", shlex.join(chronik.program()), *small]

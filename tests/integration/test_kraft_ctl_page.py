@@ -40,7 +40,8 @@ class JsonRunner(Runner):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("runner", [Runner, pytest.param(JsonRunner, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("runner", [Runner, JsonRunner])
 def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, request: pytest.FixtureRequest, runner: type[Runner]) -> None:
     with ProcessCluster(tmp_path / "chronik-dev", 4, ENVIRONMENT) as cluster:
 

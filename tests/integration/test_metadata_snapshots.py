@@ -127,6 +127,7 @@ def test_a_node_killed_during_a_snapshot_transfer_recovers(tmp_path: Path) -> No
         assert cluster.surprises() == []
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_nodes_join_as_learners_and_up_to_five_become_voters(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, environment=SMALL) as cluster:

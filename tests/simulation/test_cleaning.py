@@ -30,6 +30,7 @@ def test_seeds() -> None:
 
 
 @pytest.mark.interpreted("replaces functions of the code under test")
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_forgotten_producer_is_noticed() -> None:
     assert "ProducerForgotten" in hunt(("cleaning: a producer's last sequence is forgotten", 30))[2]

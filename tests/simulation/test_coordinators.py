@@ -100,7 +100,6 @@ def test_same_seed_same_trace_in_every_process() -> None:
 
 
 QUICK_MUTANTS = (
-    "transactions: reply before the commit",
     "transactions: no epoch bump at the end of a transaction",
     "transactions: marker lost at failover",
     "groups: commit accepted from an old generation",
