@@ -41,6 +41,7 @@ def many_partitions(context: Context, partitions: int) -> Values:
     _wait_serving(context, topics * each)
     values["serving_s"] = time.perf_counter() - start
 
+    _wait_preferred(context)
     time.sleep(SETTLE_SECONDS * scale)
     meter = context.meter()
     time.sleep(IDLE_SECONDS * scale)
@@ -64,6 +65,20 @@ def many_partitions(context: Context, partitions: int) -> Values:
         return {**values, "failed": 1}
     values["all_restarted_s"] = time.perf_counter() - start
     return {**values, "rss_mb": max(values["rss_mb"], usage(system.pids().values()).rss_mb)}
+
+
+def _wait_preferred(context: Context) -> None:
+    """Wait until the preferred leaders lead. On a slow machine, other replicas win many first elections; a node that hands them back is not idle."""
+    admin = context.admin()
+
+    def preferred() -> bool:
+        try:
+            topics = admin.list_topics(timeout=30).topics.values()
+        except KafkaException:
+            return False
+        return all([one.leader] == one.replicas[:1] for topic in topics for one in topic.partitions.values())
+
+    wait_until("the preferred leaders", preferred, GIVE_UP_SECONDS, 1.0)
 
 
 def _busiest_leader(context: Context) -> int:
