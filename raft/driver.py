@@ -36,6 +36,8 @@ log = logging.getLogger("chronik_raft")
 
 GROUPS_PER_TURN = 250
 """Groups per turn and per heartbeat round; the others follow in the next. Thousands of groups must not delay heartbeats."""
+PRODUCING_BYTES = 64 << 10
+"""With so many uncommitted bytes, producers will soon need room in the journal: it is emptied although elections have just run."""
 FIRST_COMMITS_WHILE_BUSY = 25
 """During many elections: groups per heartbeat round whose followers learn that the no-op of the new leader is committed. No client waits for this,
 and it takes a fifth of an election's messages."""
@@ -197,7 +199,7 @@ class Driver:
                     group.advance()
             if self._sleeping and not self._is_idle():
                 self._set_timer(self.clock.now_ms())
-            self.flushing.start_background(self.elections.busy)
+            self.flushing.start_background(self.elections.busy and self.context.uncommitted_bytes < PRODUCING_BYTES)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
 
@@ -306,7 +308,7 @@ class Driver:
             self.flushing.maybe_seal(now)
             if context.touched or (context.dirty and self.flushing.out):
                 context.schedule_turn()
-            self.flushing.start_background(self.elections.busy)
+            self.flushing.start_background(self.elections.busy and self.context.uncommitted_bytes < PRODUCING_BYTES)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             self.fatal(error)
             return

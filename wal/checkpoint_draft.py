@@ -21,6 +21,8 @@ States = dict[GroupLog, tuple[AppliedState, int]]
 """The captured state of each log, and the log's incarnation at that time."""
 RaftFiles = dict[GroupId, tuple[int, int, int, str]]
 """Term, vote, first index and quarantine in the human-readable copy of each group's hard state."""
+RAFT_FILES_MAX = 32
+"""Copies that one checkpoint replaces while the journal is being written. Each takes up to a millisecond, and producers may wait for its end."""
 
 
 class Capture:
@@ -67,8 +69,8 @@ class Draft:
     Invariant: each log is recorded as it was when the draft began. Until the last step, the store calls `record` before it changes `log.durable`, and
     it neither writes segments nor removes files.
 
-    `sealed`: the sealed segments of each group. `raft_files`: records whose human-readable copies must be replaced. `obsolete`: segments that can be
-    removed once the checkpoint is durable.
+    `sealed`: the sealed segments of each group. `raft_files`: records whose human-readable copies are replaced. `postponed`: further copies are out of
+    date. `obsolete`: segments that can be removed once the checkpoint is durable.
     """
 
     __slots__ = (
@@ -76,18 +78,22 @@ class Draft:
         "_head",
         "_left",
         "_logs",
+        "_raft_files_max",
         "_raft_written",
         "_records",
         "_replay",
         "_rewritten",
         "_states",
         "obsolete",
+        "postponed",
         "raft_files",
         "sealed",
     )
 
-    def __init__(self, head: Checkpoint, logs: list[GroupLog], states: States, raft_written: RaftFiles) -> None:
-        """`head`: the checkpoint without its groups. `raft_written` is updated."""
+    def __init__(self, head: Checkpoint, logs: list[GroupLog], states: States, raft_written: RaftFiles, at_rest: bool) -> None:
+        """`head`: the checkpoint without its groups. `raft_written` is updated. `at_rest`: nothing is being written to the journal."""
+        self._raft_files_max = len(logs) if at_rest else RAFT_FILES_MAX
+        self.postponed = False
         self._head = head
         self._logs = logs
         self._states = states
@@ -128,9 +134,13 @@ class Draft:
         if segments.obsolete:
             self._gone.append((log, set(segments.obsolete)))
         hard_state = (record.term, record.vote, record.first_index, record.quarantined)
-        if self._raft_written.get(log.group_id) != hard_state:
+        if self._raft_written.get(log.group_id) == hard_state:
+            return
+        if len(self.raft_files) < self._raft_files_max:
             self._raft_written[log.group_id] = hard_state
             self.raft_files.append(record)
+        else:
+            self.postponed = True
 
     def _take_state(self, log: GroupLog) -> None:
         """Use the captured state if the log is flushed up to it. Otherwise the log keeps its earlier state."""
@@ -161,10 +171,11 @@ class Draft:
 class Checkpoints:
     """Prepares the checkpoints of a store, one at a time.
 
-    `wanted`: one was requested since the last one began. `waiting`: the last step could do nothing before the next flush. `draft`: see `Draft`.
+    `wanted`: one was requested since the last one began. `waiting`: the last step could do nothing before the next flush. `draft`, `postponed`: see
+    `Draft`.
     """
 
-    __slots__ = ("_capture", "_deleting", "_logs", "_step", "draft", "raft_written", "sequence", "waiting", "wanted")
+    __slots__ = ("_capture", "_deleting", "_logs", "_step", "draft", "postponed", "raft_written", "sequence", "waiting", "wanted")
 
     def __init__(self, logs: Mapping[GroupId, GroupLog], deleting: Mapping[GroupLog, None], groups_per_step: int) -> None:
         """`deleting`: deleted logs whose deletion is not flushed yet."""
@@ -173,6 +184,7 @@ class Checkpoints:
         self._step = groups_per_step
         self._capture: Capture | None = None
         self.draft: Draft | None = None
+        self.postponed = False
         self.raft_written: RaftFiles = {}
         self.sequence = 0
         self.wanted = False
@@ -186,8 +198,8 @@ class Checkpoints:
     def due(self) -> bool:
         return self.wanted or self.begun
 
-    def step(self, head: Callable[[int], Checkpoint], wait: bool) -> Draft | None:
-        """Do the next step; the last one returns the draft. `head(sequence)`: see `Draft`. `wait`: until the captured states can be used."""
+    def step(self, head: Callable[[int], Checkpoint], wait: bool, at_rest: bool) -> Draft | None:
+        """Do the next step; the last one returns the draft. `head(sequence)`, `at_rest`: see `Draft`. `wait`: until the captured states can be used."""
         self.waiting = False
         if self.draft is None:
             if self._capture is None:
@@ -198,11 +210,13 @@ class Checkpoints:
                 self.waiting = True
                 return None
             self.sequence += 1
-            self.draft = Draft(head(self.sequence), [*self._deleting, *self._logs.values()], self._capture.states, self.raft_written)
+            self.draft = Draft(head(self.sequence), [*self._deleting, *self._logs.values()], self._capture.states, self.raft_written, at_rest)
             self._capture = None
         if not self.draft.step(self._step):
             return None
         draft, self.draft = self.draft, None
+        self.postponed = draft.postponed
+        self.wanted |= at_rest and draft.postponed
         return draft
 
     def rewritten(self, log: GroupLog) -> None:

@@ -184,7 +184,7 @@ class WalStore:
     def _checkpoint_now(self) -> None:
         draft: Draft | None = None
         while draft is None:
-            draft = self._checkpoints.step(self._checkpoint_head, wait=False)
+            draft = self._checkpoints.step(self._checkpoint_head, wait=False, at_rest=True)
         job = self._plan_checkpoint(draft)
         job.run()
         job.complete()
@@ -313,6 +313,7 @@ class WalStore:
     def _take_seal(self) -> FlushJob:
         self._seal_wanted = False
         self._sealed = True
+        self._checkpoints.wanted |= self._checkpoints.postponed
         self._flush = FlushJob(self._journal.take(BlockKind.SEAL, 0, 0), [], self._flush_writer, self._flush_complete)
         return self._flush
 
@@ -554,7 +555,8 @@ class WalStore:
 
     def _checkpoint_step(self) -> BackgroundJob | None:
         """Next step of a checkpoint; the last one returns its job. None: it waits for a flush."""
-        draft = self._checkpoints.step(self._checkpoint_head, wait=not self._starved)  # a flush without room waits for this checkpoint
+        # A flush without room waits for this checkpoint.
+        draft = self._checkpoints.step(self._checkpoint_head, wait=not self._starved, at_rest=self._sealed and not self._dirty)
         if draft is not None:
             return self._plan_checkpoint(draft)
         return None if self._checkpoints.waiting else self._plan_pause()
