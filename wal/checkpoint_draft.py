@@ -69,8 +69,8 @@ class Draft:
     Invariant: each log is recorded as it was when the draft began. Until the last step, the store calls `record` before it changes `log.durable`, and
     it neither writes segments nor removes files.
 
-    `sealed`: the sealed segments of each group. `raft_files`: records whose human-readable copies are replaced. `postponed`: further copies are out of
-    date. `obsolete`: segments that can be removed once the checkpoint is durable.
+    `sealed`: the sealed segments of each group. `raft_files`: records whose human-readable copies are replaced. `postponed`: further copies are
+    out of date. `obsolete`: segments that can be removed once the checkpoint is durable.
     """
 
     __slots__ = (
@@ -199,7 +199,8 @@ class Checkpoints:
         return self.wanted or self.begun
 
     def step(self, head: Callable[[int], Checkpoint], wait: bool, at_rest: bool) -> Draft | None:
-        """Do the next step; the last one returns the draft. `head(sequence)`, `at_rest`: see `Draft`. `wait`: until the captured states can be used."""
+        """Do the next step; the last one returns the draft. `head(sequence)`, `at_rest`: see `Draft`. `wait`: until the captured states can be
+        used."""
         self.waiting = False
         if self.draft is None:
             if self._capture is None:

@@ -10,7 +10,7 @@ from raft.api import Lane
 from raft.core.core import Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
-from raft.driver import FIRST_COMMITS_WHILE_BUSY, GROUPS_PER_TURN, DriverSettings
+from raft.driver import FIRST_COMMITS_WHILE_BUSY, GROUPS_PER_TURN, PRODUCING_BYTES, DriverSettings
 from raft.elections import CONGESTED_ELECTIONS_MAX, OPEN_ELECTIONS_MAX, STILL_BUSY_MS
 from raft.group import RaftGroup
 from raft.timers import TimerKind
@@ -306,6 +306,10 @@ def test_background_work_learns_that_the_node_is_busy(monkeypatch: pytest.Monkey
     stage.settle()
     stage.advance(100)
     assert asked == {True}
+    asked.clear()
+    stage.driver.context.uncommitted_bytes = PRODUCING_BYTES  # producers would otherwise wait for room in the journal
+    stage.advance(100)
+    assert asked == {False} and stage.driver.elections.busy
 
 
 def test_meta_does_not_wait_behind_the_other_groups_of_a_restarted_node() -> None:

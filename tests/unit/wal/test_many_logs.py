@@ -8,10 +8,11 @@ from random import Random
 
 import pytest
 
-from tests.unit.wal.helpers import GROUP, SMALL, add, flush, open_store, payloads, settle, write
+from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
 from tests.unit.wal.test_rewriting import Change, rewrite, rolled
 from wal.api import AppliedState
 from wal.checkpoint import GroupRecord
+from wal.checkpoint_draft import RAFT_FILES_MAX
 from wal.durable import DurableLog
 from wal.entry import group_id
 from wal.jobs import CheckpointJob
@@ -221,3 +222,25 @@ def test_records_of_a_busy_node_do_not_wait_for_room_while_votes_are_flushed() -
             job.run()
             job.complete()
     assert writer.flushed_index == writer.last_index
+
+
+@pytest.mark.parametrize("end", ["idle", "closed", "idle during the checkpoint"])
+def test_most_readable_copies_wait_until_nothing_is_written(end: str) -> None:
+    """Producers waited for a checkpoint that wrote one file for each new partition."""
+    fs, count = MemoryFileSystem(Random(1)), 3 * RAFT_FILES_MAX
+    store = open_store(fs, replace(SETTINGS, journal_file_bytes=1 << 20))
+    for number in range(count):
+        store.create_group(group_id(b"t" * 16, number), "t", b"")
+    settle(store)
+    if end == "idle during the checkpoint":
+        store._checkpoints.wanted = True
+        steps(store, lambda: store._checkpoints.draft is not None)
+    else:
+        checkpoint(store)
+        assert len(fs.list("/d/wal/t")) == RAFT_FILES_MAX
+    if end == "closed":
+        store.close()
+    else:
+        store.note_idle()
+        settle(store)
+    assert len(fs.list("/d/wal/t")) == count
