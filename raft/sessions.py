@@ -60,7 +60,6 @@ class Sessions:
         if incarnation > peer.incarnation:
             if peer.incarnation:
                 self._elections.release_followers(peer)  # a new process leads no group
-                self._events.on_peer_lost(node)
             peer.incarnation = incarnation
         peer.refused = False
         if not outgoing:

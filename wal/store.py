@@ -313,7 +313,7 @@ class WalStore:
     def _take_seal(self) -> FlushJob:
         self._seal_wanted = False
         self._sealed = True
-        self._checkpoints.wanted |= self._checkpoints.postponed
+        self._checkpoints.wanted |= self._checkpoints.postponed and self._at_rest()
         self._flush = FlushJob(self._journal.take(BlockKind.SEAL, 0, 0), [], self._flush_writer, self._flush_complete)
         return self._flush
 
@@ -555,11 +555,14 @@ class WalStore:
 
     def _checkpoint_step(self) -> BackgroundJob | None:
         """Next step of a checkpoint; the last one returns its job. None: it waits for a flush."""
-        # A flush without room waits for this checkpoint.
-        draft = self._checkpoints.step(self._checkpoint_head, wait=not self._starved, at_rest=self._sealed and not self._dirty)
+        draft = self._checkpoints.step(self._checkpoint_head, not self._starved, self._at_rest())  # a flush without room waits for this one
         if draft is not None:
             return self._plan_checkpoint(draft)
         return None if self._checkpoints.waiting else self._plan_pause()
+
+    def _at_rest(self) -> bool:
+        """Whether nothing is being written, and not because producers are paused or refused."""
+        return self._sealed and not (self._dirty or self.disk_full or self.memory_is_short())
 
     def _checkpoint_head(self, sequence: int) -> Checkpoint:
         """The next checkpoint without its groups, as of the last flush."""

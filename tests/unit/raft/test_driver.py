@@ -433,15 +433,6 @@ def test_leaderships_are_announced_again_to_a_peer_that_reconnects(leader: Stage
     assert [one for batch in leader.batches(2) for one in batch.news] == [news]
 
 
-def test_a_restart_of_a_peer_is_reported_although_no_connection_was_refused(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise clients would be sent to the new process for the groups that the old one led."""
-    lost: list[int] = []
-    monkeypatch.setattr(stage.events, "on_peer_lost", lost.append)
-    for incarnation in (1, 2, 2):
-        stage.driver.on_session_open(2, Lane.CONTROL, False, incarnation)
-    assert lost == [2]
-
-
 class TestPeersThatTheMetadataDoesNotNameYet:
     """A broker joined while this node was down. It connects to us before our metadata contains it, and needs our vote."""
 

@@ -244,3 +244,17 @@ def test_most_readable_copies_wait_until_nothing_is_written(end: str) -> None:
         store.note_idle()
         settle(store)
     assert len(fs.list("/d/wal/t")) == count
+
+
+@pytest.mark.parametrize("reason", ["full disk", "full memory"])
+def test_a_store_that_cannot_take_records_is_not_at_rest(reason: str) -> None:
+    """The readable copies would take its reserve, or delay the write-behind that producers wait for."""
+    store = open_store(MemoryFileSystem(Random(1)), replace(SETTINGS, journal_file_bytes=1 << 20, memory_limit_bytes=4096))
+    logs = [store.create_group(group_id(b"t" * 16, number), "t", b"") for number in range(3 * RAFT_FILES_MAX)]
+    add(logs[0], 1, 8192 if reason == "full memory" else 100)
+    settle(store)
+    checkpoint(store)
+    store.disk_full = reason == "full disk"
+    store.note_idle()
+    flush(store)
+    assert store._checkpoints.postponed and not store._checkpoints.wanted
