@@ -16,7 +16,6 @@ from raft.driver import DriverSettings
 from raft.elections import OPEN_ELECTIONS_MAX
 from raft.group import RaftGroup
 from raft.timers import TimerKind
-from raft.wire import LeaderNews
 from tests.unit.raft.stage import GROUP, Machine, Stage
 from wal.entry import META_GROUP, Entry, EntryKind, group_id
 from wal.errors import DamageError
@@ -419,18 +418,6 @@ class TestHeartbeats:
         others[0].core.quorum_lost()
         stage.advance(200)
         assert [group for group in others if stage.driver.is_open(group)] == [others[0]]
-
-
-@pytest.mark.parametrize("lane", Lane)
-def test_leaderships_are_announced_again_to_a_peer_that_reconnects(leader: Stage, lane: Lane) -> None:
-    """One refused connection makes it forget them, although our own session may have stayed open."""
-    news = LeaderNews(GROUP, 1, 1, (1, 2))
-    leader.driver.post.publish(news)
-    leader.answer_beats(200, 2)
-    leader.network.sent.clear()
-    leader.driver.on_session_open(2, lane, False, 1)
-    leader.advance(200)
-    assert [one for batch in leader.batches(2) for one in batch.news] == [news]
 
 
 class TestPeersThatTheMetadataDoesNotNameYet:

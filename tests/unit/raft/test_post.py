@@ -10,7 +10,7 @@ from raft.api import Lane
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import replica_of
-from raft.wire import Batch, NodeIdentity, encode_batch
+from raft.wire import Batch, LeaderNews, NodeIdentity, encode_batch
 from tests.unit.raft.stage import CLUSTER, GROUP, Machine, Stage
 from wal.entry import Buffer, Entry, EntryKind, group_id
 
@@ -251,3 +251,15 @@ def test_too_many_entries_for_one_message_are_split(stage: Stage) -> None:
     stage.turn()
     sent = [len(message.entries) for batch in stage.batches(2) for _, message in batch.messages]
     assert sent == [1000] * 70
+
+
+@pytest.mark.parametrize("lane", Lane)
+def test_leaderships_are_announced_again_to_a_peer_that_reconnects(leader: Stage, lane: Lane) -> None:
+    """One refused connection makes it forget them, although our own session may have stayed open."""
+    news = LeaderNews(GROUP, 1, 1, (1, 2))
+    leader.driver.post.publish(news)
+    leader.answer_beats(200, 2)
+    leader.network.sent.clear()
+    leader.driver.on_session_open(2, lane, False, 1)
+    leader.advance(200)
+    assert [one for batch in leader.batches(2) for one in batch.news] == [news]
