@@ -254,12 +254,12 @@ def test_too_many_entries_for_one_message_are_split(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("lane", Lane)
-def test_leaderships_are_announced_again_to_a_peer_that_reconnects(leader: Stage, lane: Lane) -> None:
+def test_leaderships_are_announced_again_to_a_peer_that_reconnects(stage: Stage, lane: Lane) -> None:
     """One refused connection makes it forget them, although our own session may have stayed open."""
     news = LeaderNews(GROUP, 1, 1, (1, 2))
-    leader.driver.post.publish(news)
-    leader.answer_beats(200, 2)
-    leader.network.sent.clear()
-    leader.driver.on_session_open(2, lane, False, 1)
-    leader.advance(200)
-    assert [one for batch in leader.batches(2) for one in batch.news] == [news]
+    stage.driver.post.publish(news)
+    stage.answer_beats(200, 2)
+    stage.network.sent.clear()
+    stage.driver.on_session_open(2, lane, False, 1)
+    stage.advance(200)
+    assert [one for batch in stage.batches(2) for one in batch.news] == [news]
