@@ -24,13 +24,13 @@ cluster: $(STAMP)
 	$(BIN)/chronik-server dev --nodes 3
 
 # All tests, several at a time; those with real nodes last, because their clients leave threads behind. They mostly wait, each for half a core, so
-# four of them run on two cores. One that fails on a busy machine runs again alone: it must pass then, and its first failure stays in the output.
+# three of them run on two cores. One that fails on a busy machine runs again alone: it must pass then, and its first failure stays in the output.
 # tests/conftest.py has the order of the files.
 PARALLEL := --dist loadfile --no-loadscope-reorder
 
 test: $(STAMP)
 	$(BIN)/python -m pytest -n 2 $(PARALLEL) -m 'not cluster and not long'
-	$(BIN)/python -m pytest -n 4 $(PARALLEL) -m 'cluster and not long' || \
+	$(BIN)/python -m pytest -n 3 $(PARALLEL) -m 'cluster and not long' || \
 	{ test $$? = 1 && $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m 'cluster and not long'; }
 
 # Nodes are restarted, added, removed, killed and upgraded while clients work.
