@@ -326,18 +326,20 @@ class CommittedIsFlushedOnQuorum(Invariant):
         self.dead: dict[tuple[int, GroupId], Durable] = {}
 
     def newly_committed(self, group: Any, entry: Entry) -> None:
-        holders = []
+        holders = set()
         for node in self.cluster.nodes.values():
             other = node.groups.get(group.group_id)
             if node.up and other is not None:
                 if other.log.flushed_index >= entry.index and other.log.term(entry.index) == entry.term:
-                    holders.append(other.core.replica)
-            else:
-                dead = self.dead.get((node.id, group.group_id))
-                if dead is not None and dead.term(entry.index) == entry.term:
-                    holders.append(dead.replica)
+                    holders.add(other.core.replica)
+                if not other.log.quarantined:
+                    continue
+            # A replica that was damaged after it had acknowledged the entry counts too: the acknowledgement may arrive later.
+            dead = self.dead.get((node.id, group.group_id))
+            if dead is not None and dead.term(entry.index) == entry.term:
+                holders.add(dead.replica)
         if not group.core.membership.is_quorum(holders):
-            self.fail(group, f"entry {entry.term}/{entry.index} is committed, but only on the disks of nodes {holders}")
+            self.fail(group, f"entry {entry.term}/{entry.index} is committed, but only on the disks of nodes {sorted(holders)}")
 
     def on_crash(self, node: SimNode) -> None:
         for group_id, group in node.groups.items():
