@@ -310,10 +310,10 @@ class WalStore(Protocol):
         """All groups that were missing exist again. `lost` survives restarts until this was called and they are durable."""
 
     def is_removing(self, group_id: GroupId) -> bool:
-        """Whether files of a deleted group may still be on disk. A group with this id must not be created before they are removed."""
+        """Whether a deleted group may still have files, or is still in the last checkpoint. No group with this id must be created until then."""
 
     def removing_topics(self) -> set[bytes]:
-        """Ids of the topics whose deleted groups may still have files on disk."""
+        """Ids of the topics with a group for which `is_removing` is true."""
 
     def has_staged(self) -> bool: ...
 

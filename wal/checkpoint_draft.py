@@ -172,10 +172,10 @@ class Checkpoints:
     """Prepares the checkpoints of a store, one at a time.
 
     `wanted`: one was requested since the last one began. `waiting`: the last step could do nothing before the next flush. `draft`, `postponed`: see
-    `Draft`.
+    `Draft`. `deleted`: groups whose deletion is only in the journal, with the number of its flush. They would return if that flush got damaged.
     """
 
-    __slots__ = ("_capture", "_deleting", "_logs", "_step", "draft", "postponed", "raft_written", "sequence", "waiting", "wanted")
+    __slots__ = ("_capture", "_deleting", "_logs", "_step", "deleted", "draft", "postponed", "raft_written", "sequence", "waiting", "wanted")
 
     def __init__(self, logs: Mapping[GroupId, GroupLog], deleting: Mapping[GroupLog, None], groups_per_step: int) -> None:
         """`deleting`: deleted logs whose deletion is not flushed yet."""
@@ -183,6 +183,7 @@ class Checkpoints:
         self._deleting = deleting
         self._step = groups_per_step
         self._capture: Capture | None = None
+        self.deleted: dict[GroupId, int] = {}
         self.draft: Draft | None = None
         self.postponed = False
         self.raft_written: RaftFiles = {}
@@ -226,6 +227,14 @@ class Checkpoints:
         if self._capture is not None:
             self._capture.again(log)
         self.wanted = True
+
+    def group_deleted(self, group: GroupId, flush_number: int) -> None:
+        self.raft_written.pop(group, None)
+        self.deleted[group] = flush_number
+        self.wanted = True
+
+    def written(self, checkpoint: Checkpoint) -> None:
+        self.deleted = {group: number for group, number in self.deleted.items() if number > checkpoint.flush_number}
 
     def failed(self) -> None:
         self.wanted = True

@@ -355,12 +355,12 @@ def group_from_record(record: GroupRecord, version: int) -> RecoveredGroup:
 
 
 class Replay:
-    """Applies the journal to the groups of a checkpoint. Use: `run`, then `groups` and `removals`.
+    """Applies the journal to the groups of a checkpoint. Use: `run`, then `groups`, `removals` and `deleted` (since the checkpoint).
 
     `lost`: why a flush with frames of any group, also ones that were created in it, is missing; "" when none is.
     """
 
-    __slots__ = ("_checkpoint_flush", "groups", "lost", "removals")
+    __slots__ = ("_checkpoint_flush", "deleted", "groups", "lost", "removals")
 
     def __init__(self, checkpoint: Checkpoint) -> None:
         self._checkpoint_flush = checkpoint.flush_number
@@ -370,6 +370,7 @@ class Replay:
             group = group_from_record(record, checkpoint.version)
             self.groups[group.group_id] = group
         self.removals: list[Removal] = list(checkpoint.removals)
+        self.deleted: list[GroupId] = []
 
     def run(self, scan: JournalScan) -> None:
         gaps = list(scan.gaps)
@@ -438,6 +439,7 @@ class Replay:
                 group.cut(header.index + 1)
         elif kind == FrameKind.GROUP_DELETED:
             del self.groups[name]
+            self.deleted.append(name)
             self.removals.append(Removal(group.topic, header.topic_id, header.partition, [], True))
         else:
             self._apply_state(group, header, payload)

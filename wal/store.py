@@ -124,6 +124,8 @@ class WalStore:
             self._checkpoint_writer.continue_after(checkpoint)
             self._checkpoints.wanted = bool(opened.problem)
             self._removals.pending = opened.replay.removals
+            for deleted in opened.replay.deleted:
+                self._checkpoints.group_deleted(deleted, scan.last_number)
             self.lost = opened.replay.lost
             self.recovery_notes = [note for note in (opened.problem, scan.torn and f"torn tail ignored: {scan.torn}") if note]
             for group in opened.replay.groups.values():
@@ -236,10 +238,11 @@ class WalStore:
         return self.lost
 
     def is_removing(self, group_id: GroupId) -> bool:
-        return any(log.group_id == group_id for log in self._deleting) or self._removals.has_group(group_id)
+        return group_id in self._checkpoints.deleted or any(log.group_id == group_id for log in self._deleting) or self._removals.has_group(group_id)
 
     def removing_topics(self) -> set[bytes]:
-        return {log.group_id[:16] for log in self._deleting} | {removal.topic_id for removal in self._removals.pending if removal.whole}
+        groups = (*self._checkpoints.deleted, *(log.group_id for log in self._deleting))
+        return {group_id[:16] for group_id in groups} | {removal.topic_id for removal in self._removals.pending if removal.whole}
 
     # Called by logs
 
@@ -382,7 +385,7 @@ class WalStore:
                 del self._deleting[log]
                 self._numbers.release(log.topic, log.partition)
                 deleted.append(log)
-                self._checkpoints.raft_written.pop(log.group_id, None)
+                self._checkpoints.group_deleted(log.group_id, self.flushed_number)
 
     # Background
 
@@ -580,6 +583,7 @@ class WalStore:
                 del unsynced[path]
             self._removals.pending.extend(draft.obsolete)
             draft.written()
+            self._checkpoints.written(checkpoint)
             for file in self._journal.release(replay, self._reclaim.files_wanted(self.disk_full)):
                 file.file.close()  # a removed file takes space until it is closed
                 self._removals.surplus.append(file.path)

@@ -57,7 +57,7 @@ _NETWORK = (
     _dynamic("num.network.threads", _T.INT, "3", "In Kafka, threads for connections; here one event loop handles them.", _POSITIVE),
     _dynamic("num.io.threads", _T.INT, "8", "In Kafka, threads for requests; here one event loop handles them.", _POSITIVE),
     _dynamic("background.threads", _T.INT, "10", "In Kafka, threads for background work.", _POSITIVE),
-    _static("queued.max.requests", _T.INT, "500", "Requests of one connection in flight before reading from it pauses.", _POSITIVE),
+    _static("queued.max.requests", _T.INT, "500", "In Kafka, the length of the request queue; here the memory budget limits it.", _POSITIVE),
     _static(
         "queued.max.request.bytes",
         _T.LONG,

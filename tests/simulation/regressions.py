@@ -13,6 +13,7 @@ REGRESSIONS: dict[int, str] = {
     1063: "late votes elected a candidate with damaged files, which never served",
     80395: "a transfer timed out although its target had been elected, and the lease of the old leader counted again",
     91458: "after an installed snapshot, a trim and a crash without a checkpoint, the log claimed to begin at index 1",
+    720073: "a false alarm: an acknowledgement arrived after its replica had been damaged, and the checker no longer counted that copy",
 }
 
 COORDINATOR_REGRESSIONS: dict[int, str] = {

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
-from broker.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, TopicPartitions
+from broker.handlers import elect_leaders
+from broker.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, PartitionResult, TopicPartitions
 from tests.unit.handlers.fakes import World, decode_answer
 
 
@@ -70,3 +71,17 @@ async def test_unclean_election_is_refused(world: World) -> None:
 async def test_unknown_election_type_is_refused(world: World) -> None:
     response = await world.client().acall(ElectLeadersRequest(election_type=7, topic_partitions=None), ElectLeadersResponse, 2)
     assert response.error_code == ErrorCode.INVALID_REQUEST
+
+
+async def test_a_long_response_is_built_in_several_turns(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    events: list[str] = []
+
+    def result(**fields: Any) -> PartitionResult:
+        events.append("result")
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        return PartitionResult(**fields)
+
+    monkeypatch.setattr(elect_leaders, "PartitionResult", result)
+    monkeypatch.setattr(elect_leaders, "ELEMENTS_PER_TURN", 4)
+    assert len(await elect(world, [TopicPartitions(topic="nope", partitions=list(range(10)))])) == 10
+    assert events.index("other work") <= 4

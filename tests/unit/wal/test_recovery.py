@@ -362,3 +362,28 @@ def test_the_length_in_a_misplaced_header_hides_no_flush() -> None:
     fs.open(store._journal.current.path, write=True).pwrite_durably(fs.open(path).pread(BLOCK_BYTES, position), 0)
     log = open_store(fs).groups[GROUP]
     assert log.quarantined.startswith(VOTE_UNKNOWN) or log.hard_state == (99, 2)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_deletion_that_was_reported_as_done_survives_damage_to_its_flush(restart: bool) -> None:
+    """`__meta` forgets a deletion when it is confirmed, so nobody would delete the group again."""
+    fs, store, _ = new_store()
+    checkpoint(store)
+    store.delete_group(GROUP)
+    flush(store)
+    number = store.flushed_number
+    store.note_idle()
+    flush(store)
+    if restart:
+        fs.crash(Random(1), "none")
+        store = open_store(fs)
+    while store.is_removing(GROUP):
+        assert store.removing_topics() == {GROUP[:16]}
+        job = store.next_background()
+        assert job is not None
+        job.run()
+        job.complete()
+    assert not store.removing_topics()
+    fs.crash(Random(1), "none")
+    damage_flush(fs, number)
+    assert not open_store(fs).groups
