@@ -175,7 +175,20 @@ class Checkpoints:
     `Draft`. `deleted`: groups whose deletion is only in the journal, with the number of its flush. They would return if that flush got damaged.
     """
 
-    __slots__ = ("_capture", "_deleting", "_logs", "_step", "deleted", "draft", "postponed", "raft_written", "sequence", "waiting", "wanted")
+    __slots__ = (
+        "_capture",
+        "_deleted_after_ms",
+        "_deleting",
+        "_logs",
+        "_step",
+        "deleted",
+        "draft",
+        "postponed",
+        "raft_written",
+        "sequence",
+        "waiting",
+        "wanted",
+    )
 
     def __init__(self, logs: Mapping[GroupId, GroupLog], deleting: Mapping[GroupLog, None], groups_per_step: int) -> None:
         """`deleting`: deleted logs whose deletion is not flushed yet."""
@@ -183,6 +196,7 @@ class Checkpoints:
         self._deleting = deleting
         self._step = groups_per_step
         self._capture: Capture | None = None
+        self._deleted_after_ms = 0
         self.deleted: dict[GroupId, int] = {}
         self.draft: Draft | None = None
         self.postponed = False
@@ -231,7 +245,12 @@ class Checkpoints:
     def group_deleted(self, group: GroupId, flush_number: int) -> None:
         self.raft_written.pop(group, None)
         self.deleted[group] = flush_number
-        self.wanted = True
+
+    def want_for_deleted(self, now_ms: int) -> None:
+        """Request a checkpoint for `deleted`. Its cost grows with the number of groups, so the pause between two is a second per thousand."""
+        if not self.due and now_ms >= self._deleted_after_ms:
+            self._deleted_after_ms = now_ms + len(self._logs) // 1000 * 1000
+            self.wanted = True
 
     def written(self, checkpoint: Checkpoint) -> None:
         self.deleted = {group: number for group, number in self.deleted.items() if number > checkpoint.flush_number}

@@ -411,6 +411,8 @@ class WalStore:
         return self._plan_work(busy) or self._plan_trash()
 
     def _plan_work(self, busy: bool) -> BackgroundJob | None:
+        if self._checkpoints.deleted:
+            self._checkpoints.want_for_deleted(self._removals.now_ms())
         urgent = self._reclaim.target or self._checkpoints.due or self.disk_full or not self._journal.free
         if urgent and (job := self._plan_journal(busy)) is not None:
             return job
@@ -429,8 +431,8 @@ class WalStore:
         if len(journal.free) <= spare and (self._starved or journal.position > self.settings.journal_file_bytes // 4):
             if len(journal.files) >= self.settings.journal_files:
                 self._reclaim.choose(self.disk_full)
-            if not self._reclaim.target:
-                return self._plan_file()
+            if not self._reclaim.target:  # on a full disk a checkpoint may fit, although a journal file does not
+                return self._checkpoint_step() if self.disk_full and self._checkpoints.due and not self._starved else self._plan_file()
         if self._reclaim.target:
             if busy and self._may_postpone_emptying():
                 return None

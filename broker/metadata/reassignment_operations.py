@@ -112,7 +112,7 @@ def set_target_replicas(draft: Draft, topic: TopicImage, partition: PartitionIma
         return
     for broker in replicas:
         if (partition.group_id, broker) in draft.image.removals:
-            text = f"Broker {broker} has not deleted its former replica of {topic.name}-{partition.partition} yet; try again when it is running."
+            text = f"Broker {broker} has not deleted its former replica of {topic.name}-{partition.partition} yet. Start it if it is down, and retry."
             raise KafkaError(ErrorCode.REASSIGNMENT_IN_PROGRESS, text)
     before = partition.original or partition.replicas
     holders = dict.fromkeys((*partition.replicas, *partition.leaving))

@@ -208,3 +208,21 @@ def test_temporary_files_of_a_crash_are_removed() -> None:
         fs.open(f"/d/{name}", write=True, create=True).close()
     WalStore.open(fs, "/d", SETTINGS).close()
     assert not [path for path in fs.paths() if path.endswith(".new")]
+
+
+def test_a_deletion_ends_on_a_disk_without_room_for_another_journal_file() -> None:
+    """Its checkpoint waited behind the attempts to create that file."""
+    disk, small = Disk(600 << 10), group_id(b"s" * 16, 0)
+    disk.store.create_group(small, "small", b"voters")
+    disk.work()
+    for _ in range(8):
+        add(disk.log)
+        disk.work()
+    disk.fs.faults.free_bytes = 20 << 10
+    add(disk.log, 10, 1000)
+    for term in range(2, 6):
+        disk.work()
+        disk.log.save_hard_state(term, 1)
+    disk.store.delete_group(small)
+    disk.work(50)
+    assert disk.store.disk_full and not disk.store.is_removing(small)

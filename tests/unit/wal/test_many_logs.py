@@ -258,3 +258,17 @@ def test_a_store_that_cannot_take_records_is_not_at_rest(reason: str) -> None:
     store.note_idle()
     flush(store)
     assert store._checkpoints.postponed and not store._checkpoints.wanted
+
+
+def test_deletions_among_many_groups_do_not_cause_a_checkpoint_each() -> None:
+    store, now_ms = open_store(MemoryFileSystem(Random(1)), replace(SMALL, journal_file_bytes=1 << 20)), 0
+    store.access.now_ms = lambda: now_ms
+    groups = [store.create_group(group_id(b"t" * 16, number), "t", b"").group_id for number in range(1010)]
+    settle(store)
+    for group in groups[:3]:
+        store.delete_group(group)
+        settle(store)
+    assert [store.is_removing(group) for group in groups[:3]] == [False, True, True]
+    now_ms = 1000
+    settle(store)
+    assert not store.removing_topics()
