@@ -11,14 +11,19 @@ from broker.network.request import Request
 from broker.protocol._generated.metadata import MetadataRequest
 
 
+def is_cut_off(broker: Broker) -> bool:
+    """Whether this broker reaches no other, and the others may have a majority."""
+    return broker.controller.controller_id < 0 and len(broker.image.brokers) > 2 and len(broker.administration.alive()) <= 1
+
+
 def close_if_cut_off(broker: Broker, request: Request) -> None:
     """Close the connection after the response to a Metadata request for named topics.
 
     Tools that list brokers or all topics stay connected. So do clients of partitions whose only replica is here, because these still work.
     """
-    image = broker.image
-    if broker.controller.controller_id >= 0 or len(image.brokers) <= 2 or len(broker.administration.alive()) > 1:
+    if not is_cut_off(broker):
         return
+    image = broker.image
     asked = MetadataRequest.decode(request.buffer, request.position, request.api_version)[0].topics or ()
     topics = (image.topics.get(name) if name else image.topics_by_id.get(id_) for name, id_ in {(one.name, one.topic_id) for one in asked})
     alone = (broker.node_id,)

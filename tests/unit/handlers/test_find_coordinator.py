@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from broker.errors import ErrorCode
+from broker.metadata.image import BrokerImage
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from tests.unit.handlers.fakes import Client, World
+from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import SETTINGS, TOPIC, GroupWorld
 
 
@@ -30,3 +33,28 @@ async def test_the_first_request_creates_the_offsets_topic() -> None:
     _, (topic,), _, _ = groups.broker.controller.calls[0]
     assert (topic.name, topic.partitions, topic.replication_factor) == (TOPIC, 1, 2)
     assert topic.configs["cleanup.policy"] == "compact"
+
+
+@pytest.mark.parametrize(
+    ("event", "keys", "node", "after_ms"),
+    [("elected", ["g"], 2, 500), ("cut off", ["g"], -1, 500), ("nothing", ["g"], -1, 1_500), ("nothing", ["g", "h"], -1, 0)],
+)
+async def test_a_request_for_one_key_waits_for_an_election(groups: GroupWorld, event: str, keys: list[str], node: int, after_ms: int) -> None:
+    """After three quick errors, `send_offsets_to_transaction` of librdkafka never returned."""
+    broker, client = groups.broker, groups.client()
+    broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
+    partition = broker.image.topics[TOPIC].partitions[0].group_id
+    broker.leaders.known[partition] = (-1, 3)
+    correlation = client.send(10, 4, FindCoordinatorRequest(coordinator_keys=keys).encode(4))
+    for waited_ms in range(0, after_ms + 1, 100):
+        assert client.answers() == []
+        if waited_ms == 500 and event == "elected":
+            broker.leaders.known[partition] = (2, 4)
+        if waited_ms == 500 and event == "cut off":
+            broker.controller.controller_id, broker.administration.running = -1, frozenset({1})
+        groups.clock.advance(100 if waited_ms else 0)
+        for _ in range(5):
+            await asyncio.sleep(0)
+    (answer,) = client.answers()
+    found = decode_answer(answer, correlation, FindCoordinatorResponse, 4).coordinators[0]
+    assert (found.node_id, found.error_code) == (node, ErrorCode.NONE if node > 0 else ErrorCode.COORDINATOR_NOT_AVAILABLE)
