@@ -8,16 +8,19 @@ response is COORDINATOR_NOT_AVAILABLE, and clients retry.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.broker import Broker
 from broker.handlers.isolation import is_cut_off
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.metadata.controller import sleep
 from broker.network.request import Request, Route
 from broker.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from wal.entry import GroupId
 
 KEY = 10
 VERSIONS = (0, 6)
@@ -26,14 +29,35 @@ FIRST_VERSION_MANY_KEYS = 4
 CHARACTERS_PER_TURN = 50_000
 ELECTION_WAIT_MS = 1_500
 """librdkafka asks three times within 0.3 s. After three errors, `send_offsets_to_transaction` hangs, even beyond its timeout."""
+OUTAGE_MS = 10_000
+"""Nobody waits for a partition that has had no leader for so long. A request that waits delays the later ones of its connection."""
 _POLL_MS = 100
 
 
+class _Elections:
+    """Waits for the leaders of the coordinators' partitions."""
+
+    def __init__(self) -> None:
+        self._missed: dict[GroupId, tuple[int, int]] = {}  # partition without a leader -> its term, and when it was first asked for
+
+    async def wait(self, broker: Broker, group: GroupId) -> None:
+        leader, term = broker.leaders.leader_of(group)
+        now_ms = broker.clock.now_ms()
+        if leader >= 0:
+            self._missed.pop(group, None)
+            return
+        if group not in self._missed or self._missed[group][0] != term:
+            self._missed[group] = (term, now_ms)
+        end_ms = min(now_ms + ELECTION_WAIT_MS, self._missed[group][1] + OUTAGE_MS)
+        while broker.leaders.leader_of(group)[0] < 0 and broker.clock.now_ms() < end_ms and not is_cut_off(broker):
+            await sleep(broker.clock, _POLL_MS)
+
+
 def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, FindCoordinatorRequest, handle, on_error)
+    return typed_route(services, KEY, VERSIONS, FindCoordinatorRequest, partial(handle, _Elections()), on_error)
 
 
-async def handle(services: Services, request: Request, body: FindCoordinatorRequest) -> FindCoordinatorResponse:
+async def handle(elections: _Elections, services: Services, request: Request, body: FindCoordinatorRequest) -> FindCoordinatorResponse:
     many = request.api_version >= FIRST_VERSION_MANY_KEYS
     topic = TOPICS.get(body.key_type)
     if topic is None:
@@ -44,6 +68,8 @@ async def handle(services: Services, request: Request, body: FindCoordinatorRequ
         code = ErrorCode.COORDINATOR_NOT_AVAILABLE if error.code is ErrorCode.REQUEST_TIMED_OUT else error.code
         return on_error(body, code, error.message)
     keys = body.coordinator_keys if many else [body.key]
+    if len(keys) == 1 and (group := _partition_of(services.broker, topic, keys[0])) is not None:
+        await elections.wait(services.broker, group)
     found: list[Coordinator] = []
     hashed = 0
     for key in keys:
@@ -51,19 +77,23 @@ async def handle(services: Services, request: Request, body: FindCoordinatorRequ
         if hashed > CHARACTERS_PER_TURN:
             hashed = 0
             await asyncio.sleep(0)  # let other requests run
-        found.append(await _find(services, request, topic, key, ELECTION_WAIT_MS if len(keys) == 1 else 0))
+        found.append(_find(services, request, topic, key))
+    if len(found) == 1 and found[0].error_code and is_cut_off(services.broker):
+        request.close_after = True  # librdkafka would repeat its request only here
     return FindCoordinatorResponse(coordinators=found) if many else _single(found[0])
 
 
-async def _find(services: Services, request: Request, topic: str, key: str, wait_ms: int) -> Coordinator:
-    broker = services.broker
+def _partition_of(broker: Broker, topic: str, key: str) -> GroupId | None:
     image = broker.image.topics.get(topic)
     if image is None or not image.partitions:
-        return _missing(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")
-    group = image.partitions[partition_for(key, len(image.partitions))].group_id
-    end_ms = broker.clock.now_ms() + wait_ms
-    while (leader_id := broker.leaders.leader_of(group)[0]) < 0 and broker.clock.now_ms() < end_ms and not is_cut_off(broker):
-        await sleep(broker.clock, _POLL_MS)
+        return None
+    return image.partitions[partition_for(key, len(image.partitions))].group_id
+
+
+def _find(services: Services, request: Request, topic: str, key: str) -> Coordinator:
+    broker = services.broker
+    group = _partition_of(broker, topic, key)
+    leader_id = -1 if group is None else broker.leaders.leader_of(group)[0]
     leader = broker.image.brokers.get(leader_id)
     if leader is None:
         return _missing(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from broker.errors import ErrorCode
+from broker.handlers.find_coordinator import OUTAGE_MS
 from broker.metadata.image import BrokerImage
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
@@ -58,3 +59,21 @@ async def test_a_request_for_one_key_waits_for_an_election(groups: GroupWorld, e
     (answer,) = client.answers()
     found = decode_answer(answer, correlation, FindCoordinatorResponse, 4).coordinators[0]
     assert (found.node_id, found.error_code) == (node, ErrorCode.NONE if node > 0 else ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    assert client.transport.closing == (event == "cut off")
+
+
+async def is_answered_at_once(client: Client, keys: list[str]) -> bool:
+    client.send(10, 4, FindCoordinatorRequest(coordinator_keys=keys).encode(4))
+    for _ in range(5):
+        await asyncio.sleep(0)
+    return bool(client.answers())
+
+
+async def test_nobody_waits_during_a_long_outage(groups: GroupWorld) -> None:
+    partition = groups.broker.image.topics[TOPIC].partitions[0].group_id
+    groups.broker.leaders.known[partition] = (-1, 3)
+    assert not await is_answered_at_once(groups.client(), ["g"])
+    groups.clock.advance(OUTAGE_MS)
+    assert await is_answered_at_once(groups.client(), ["g"])
+    groups.broker.leaders.known[partition] = (-1, 4)
+    assert not await is_answered_at_once(groups.client(), ["g"])
