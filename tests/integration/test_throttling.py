@@ -104,7 +104,8 @@ def test_a_copy_continues_after_kills_of_both_sides(cluster: ProcessCluster) -> 
     size = max(SIZE_MIB, 128) * MIB
     topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
     throttled = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
-    topics.create_topics([NewTopic(TOPIC, 2, replica_assignment=[[3], [3]], config=throttled)])[TOPIC].result(30)
+    small = {"segment.bytes": str(size // 16)}  # the missing bytes within one segment are only estimated
+    topics.create_topics([NewTopic(TOPIC, 2, replica_assignment=[[3], [3]], config=throttled | small)])[TOPIC].result(30)
     wait_known(cluster, TOPIC)
     producer, value = producer_of(cluster), os.urandom(MIB // 2)
     for _ in range(size // len(value) // 32):
