@@ -6,13 +6,13 @@ flush never spans files. `Journal` belongs to the loop thread and only reserves 
 
 from __future__ import annotations
 
-import mmap
 import struct
 from dataclasses import dataclass
 from enum import IntEnum
 
 from crc32c import crc32c
 
+from wal.buffers import aligned_buffer
 from wal.entry import Buffer
 from wal.errors import DiskFullError, check, is_disk_full
 from wal.filesystem import File, FileSystem
@@ -104,7 +104,7 @@ def make_journal_file(fs: FileSystem, directory: str, number: int, size_bytes: i
             file.truncate(0)
             # One MiB at a time, each fsynced: a concurrent flush then waits for one MiB at most.
             step = min(size_bytes, PIECE_BYTES)
-            with memoryview(mmap.mmap(-1, step)) as zeros:
+            with aligned_buffer(step) as zeros:
                 for position in range(0, size_bytes, step):
                     file.pwrite(zeros[: min(step, size_bytes - position)], position)
                     file.fdatasync()

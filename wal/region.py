@@ -6,11 +6,11 @@ writer: flushes have one, background jobs another.
 
 from __future__ import annotations
 
-import mmap
 from collections.abc import Sequence
 
 from crc32c import crc32c
 
+from wal.buffers import aligned_buffer
 from wal.entry import Buffer, Entry
 from wal.errors import check
 from wal.filesystem import File
@@ -22,15 +22,14 @@ class RegionWriter:
     """Use: `begin`, `put`/`put_frames` any number of times, `finish`.
 
     Invariant: between `begin` and `finish`, `_used` bytes of the buffer are filled and belong to `_position` of the file; both are aligned whenever
-    the buffer is written. The buffer is anonymous memory: unused pages take no memory.
+    the buffer is written.
     """
 
-    __slots__ = ("_buffer", "_file", "_position", "_used", "_view", "capacity")
+    __slots__ = ("_file", "_position", "_used", "_view", "capacity")
 
     def __init__(self, buffer_bytes: int) -> None:
         check(buffer_bytes % BLOCK_BYTES == 0, "buffer size is a multiple of the block size")
-        self._buffer = mmap.mmap(-1, buffer_bytes)
-        self._view = memoryview(self._buffer)
+        self._view = aligned_buffer(buffer_bytes)
         self.capacity = buffer_bytes
         self._used = 0
         self._position = 0
