@@ -16,7 +16,7 @@ from crc32c import crc32c
 
 from wal.api import StartState
 from wal.catalog import CatalogId, Span, read_catalog
-from wal.entry import group_id
+from wal.entry import GroupId, group_id
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, parent, read_file, write_durably
 from wal.segment_list import ROW
@@ -196,6 +196,17 @@ def load_checkpoint(fs: FileSystem, directory: str) -> LoadedCheckpoint:
         except DamageError as error:
             problem = problem or str(error)
     return LoadedCheckpoint(None, sequences[0] if sequences else 0, problem)
+
+
+def deleted_since_previous(fs: FileSystem, directory: str, checkpoint: Checkpoint) -> list[GroupId]:
+    """Groups that only the checkpoint before `checkpoint` has. None if that one cannot be read, because it is never used then."""
+    path = f"{directory}/{checkpoint_name(checkpoint.sequence - 1)}"
+    try:
+        previous = unpack_checkpoint(read_file(fs, path), path)
+    except (OSError, DamageError):
+        return []
+    kept = {(group.topic_id, group.partition) for group in checkpoint.groups}
+    return [group_id(group.topic_id, group.partition) for group in previous.groups if (group.topic_id, group.partition) not in kept]
 
 
 def raft_file(record: GroupRecord) -> bytes:

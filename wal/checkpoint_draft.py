@@ -172,13 +172,15 @@ class Checkpoints:
     """Prepares the checkpoints of a store, one at a time.
 
     `wanted`: one was requested since the last one began. `waiting`: the last step could do nothing before the next flush. `draft`, `postponed`: see
-    `Draft`. `deleted`: groups whose deletion is only in the journal, with the number of its flush. They would return if that flush got damaged.
+    `Draft`. `deleted`: groups whose deletion is not in both checkpoints on disk, with the number of its flush. They would return if that flush or
+    the newer checkpoint got damaged. `_flush_number`: that of the last checkpoint written in this run.
     """
 
     __slots__ = (
         "_capture",
         "_deleted_after_ms",
         "_deleting",
+        "_flush_number",
         "_logs",
         "_step",
         "deleted",
@@ -197,6 +199,7 @@ class Checkpoints:
         self._step = groups_per_step
         self._capture: Capture | None = None
         self._deleted_after_ms = 0
+        self._flush_number = -1
         self.deleted: dict[GroupId, int] = {}
         self.draft: Draft | None = None
         self.postponed = False
@@ -253,7 +256,8 @@ class Checkpoints:
             self.wanted = True
 
     def written(self, checkpoint: Checkpoint) -> None:
-        self.deleted = {group: number for group, number in self.deleted.items() if number > checkpoint.flush_number}
+        self.deleted = {group: number for group, number in self.deleted.items() if number > self._flush_number}
+        self._flush_number = checkpoint.flush_number
 
     def failed(self) -> None:
         self.wanted = True

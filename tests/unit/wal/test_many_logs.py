@@ -268,7 +268,9 @@ def test_deletions_among_many_groups_do_not_cause_a_checkpoint_each() -> None:
     for group in groups[:3]:
         store.delete_group(group)
         settle(store)
-    assert [store.is_removing(group) for group in groups[:3]] == [False, True, True]
     now_ms = 1000
+    settle(store)
+    assert [store.is_removing(group) for group in groups[:3]] == [False, True, True]
+    now_ms = 2000
     settle(store)
     assert not store.removing_topics()

@@ -10,8 +10,9 @@ import pytest
 
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
 from wal.api import AppliedState
+from wal.checkpoint import unpack_checkpoint
 from wal.entry import group_id
-from wal.filesystem import parent
+from wal.filesystem import parent, read_file
 from wal.frame import HEADER_BYTES
 from wal.group_log import GroupLog
 from wal.journal import BLOCK_HEADER_BYTES
@@ -387,3 +388,25 @@ def test_a_deletion_that_was_reported_as_done_survives_damage_to_its_flush(resta
     fs.crash(Random(1), "none")
     damage_flush(fs, number)
     assert not open_store(fs).groups
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_deletion_that_was_reported_as_done_is_in_both_checkpoints(restart: bool) -> None:
+    """The older one is used if the newer one is damaged. The journal file with the deletion may have been reused by then."""
+    fs, store, _ = new_store()
+
+    def with_group() -> list[bool]:
+        return [bool(unpack_checkpoint(read_file(fs, path), path).groups) for path in sorted(fs.paths()) if "/checkpoint_" in path]
+
+    checkpoint(store)
+    store.delete_group(GROUP)
+    flush(store)
+    while store.is_removing(GROUP):
+        job = store.next_background()
+        assert job is not None
+        job.run()
+        job.complete()
+        if restart and with_group() == [True, False]:
+            fs.crash(Random(1), "none")
+            store, restart = open_store(fs), False
+    assert with_group() == [False, False] and not restart
