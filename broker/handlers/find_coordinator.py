@@ -31,6 +31,8 @@ ELECTION_WAIT_MS = 1_500
 """librdkafka asks three times within 0.3 s. After three errors, `send_offsets_to_transaction` hangs, even beyond its timeout."""
 OUTAGE_MS = 10_000
 """Nobody waits for a partition that has had no leader for so long. A request that waits delays the later ones of its connection."""
+FORGET_MS = 60_000
+"""After this time without a request, the next one belongs to a new outage. A leader may have returned in its term meanwhile."""
 _POLL_MS = 100
 
 
@@ -38,19 +40,21 @@ class _Elections:
     """Waits for the leaders of the coordinators' partitions."""
 
     def __init__(self) -> None:
-        self._missed: dict[GroupId, tuple[int, int]] = {}  # partition without a leader -> its term, and when it was first asked for
+        self._missed: dict[GroupId, tuple[int, int, int]] = {}  # partition without a leader -> its term, times of the first and last request
 
     async def wait(self, broker: Broker, group: GroupId) -> None:
-        leader, term = broker.leaders.leader_of(group)
+        _, term = broker.leaders.leader_of(group)
         now_ms = broker.clock.now_ms()
-        if leader >= 0:
-            self._missed.pop(group, None)
-            return
-        if group not in self._missed or self._missed[group][0] != term:
-            self._missed[group] = (term, now_ms)
-        end_ms = min(now_ms + ELECTION_WAIT_MS, self._missed[group][1] + OUTAGE_MS)
-        while broker.leaders.leader_of(group)[0] < 0 and broker.clock.now_ms() < end_ms and not is_cut_off(broker):
+        missed_term, first_ms, last_ms = self._missed.get(group, (term, now_ms, now_ms))
+        if missed_term != term or now_ms - last_ms >= FORGET_MS:
+            first_ms = now_ms
+        self._missed[group] = (term, first_ms, now_ms)
+        end_ms = min(now_ms + ELECTION_WAIT_MS, first_ms + OUTAGE_MS)
+        while broker.leaders.leader_of(group)[0] < 0:
+            if broker.clock.now_ms() >= end_ms or is_cut_off(broker):
+                return
             await sleep(broker.clock, _POLL_MS)
+        self._missed.pop(group, None)
 
 
 def route(services: Services) -> Route:
@@ -66,6 +70,7 @@ async def handle(elections: _Elections, services: Services, request: Request, bo
         await services.broker.coordination.internal_topics.ensure(topic)
     except KafkaError as error:
         code = ErrorCode.COORDINATOR_NOT_AVAILABLE if error.code is ErrorCode.REQUEST_TIMED_OUT else error.code
+        request.close_after |= is_cut_off(services.broker)
         return on_error(body, code, error.message)
     keys = body.coordinator_keys if many else [body.key]
     if len(keys) == 1 and (group := _partition_of(services.broker, topic, keys[0])) is not None:

@@ -6,8 +6,9 @@ import asyncio
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.handlers.find_coordinator import OUTAGE_MS
+from broker.coordinator.runtime.internal_topics import InternalTopics
+from broker.errors import ErrorCode, KafkaError
+from broker.handlers.find_coordinator import FORGET_MS, OUTAGE_MS
 from broker.metadata.image import BrokerImage
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
@@ -77,3 +78,29 @@ async def test_nobody_waits_during_a_long_outage(groups: GroupWorld) -> None:
     assert await is_answered_at_once(groups.client(), ["g"])
     groups.broker.leaders.known[partition] = (-1, 4)
     assert not await is_answered_at_once(groups.client(), ["g"])
+
+
+@pytest.mark.parametrize(("leader", "later_ms"), [(2, OUTAGE_MS), (-1, FORGET_MS)])
+async def test_requests_wait_again_in_a_later_outage_of_the_same_term(groups: GroupWorld, leader: int, later_ms: int) -> None:
+    """A leader was silent, and returned while a request waited or when nobody asked."""
+    known, partition = groups.broker.leaders.known, groups.broker.image.topics[TOPIC].partitions[0].group_id
+    known[partition] = (-1, 3)
+    assert not await is_answered_at_once(groups.client(), ["g"])
+    known[partition] = (leader, 3)
+    groups.clock.advance(later_ms)
+    for _ in range(5):
+        await asyncio.sleep(0)
+    known[partition] = (-1, 3)
+    assert not await is_answered_at_once(groups.client(), ["g"])
+
+
+async def test_a_cut_off_broker_that_cannot_create_the_topic_closes_the_connection(groups: GroupWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ensure(*_: object) -> None:
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT)
+
+    monkeypatch.setattr(InternalTopics, "ensure", ensure)
+    broker, client = groups.broker, groups.client()
+    broker.change_image(brokers={**broker.image.brokers, 3: BrokerImage(3, "three.example", 9092, "n3:9093")})
+    broker.controller.controller_id, broker.administration.running = -1, frozenset({1})
+    assert await is_answered_at_once(client, ["g"])
+    assert client.transport.closing
