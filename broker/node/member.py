@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 
 from broker.coordinator.coordination import Coordination
-from broker.coordinator.runtime.coordinators import STORED_BYTES_MAX
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
 from broker.io.links import Links
@@ -76,6 +75,8 @@ class Member:
         internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(config.seeds))
         self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms)
         self.coordination.add(TRANSACTIONS_TOPIC, self.transactions.observe)
+        self.coordination.groups.fit_to_budget(base.memory.limit_bytes)
+        self.transactions.service.coordinators.fit_to_budget(base.memory.limit_bytes)
         self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
         context = PartitionContext(
             clock=clock,
@@ -162,12 +163,12 @@ class Member:
 
     def memory_parts(self) -> dict[str, tuple[int, int]]:
         """(used bytes, limit) of the parts that have a limit of their own."""
-        store = self._base.store
+        store, groups, transactions = self._base.store, self.coordination.groups, self.transactions.service.coordinators
         return {
             "log cache": (store.cached_bytes, store.settings.cache_bytes),
             "pending entries": (self.memory.pending_bytes, self.memory.pending_bytes_max),
-            "state machine of groups": (self.coordination.groups.memory_bytes(), STORED_BYTES_MAX),
-            "state machine of transactions": (self.transactions.service.coordinators.memory_bytes(), STORED_BYTES_MAX),
+            "state machine of groups": (groups.memory_bytes(), groups.stored_bytes_max),
+            "state machine of transactions": (transactions.memory_bytes(), transactions.stored_bytes_max),
         }
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:

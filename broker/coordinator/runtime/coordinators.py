@@ -23,7 +23,7 @@ reserved for known names, so that a client that uses ever more names does not st
 class Coordinators(Generic[M]):
     """All coordinators of one kind on this node. Invariant: one shard per open replica of the topic."""
 
-    __slots__ = ("_attach", "_clock", "_image", "_make", "_shards", "_wall_time_ms", "topic")
+    __slots__ = ("_attach", "_clock", "_image", "_make", "_shards", "_wall_time_ms", "stored_bytes_max", "topic")
 
     def __init__(
         self,
@@ -36,6 +36,7 @@ class Coordinators(Generic[M]):
     ) -> None:
         """`make` creates the state machine of a new shard. `attach` gives the machine its shard, so that it can submit operations."""
         self.topic = topic
+        self.stored_bytes_max = STORED_BYTES_MAX
         self._make = make
         self._attach = attach
         self._image = image
@@ -74,9 +75,13 @@ class Coordinators(Generic[M]):
         """Size of the stored state on this node."""
         return sum(shard.machine.memory_bytes for shard in self._shards.values())
 
+    def fit_to_budget(self, budget_bytes: int) -> None:
+        """Limit the stored state to half the size of the node's memory budget. A small node could otherwise be filled until it no longer starts."""
+        self.stored_bytes_max = min(STORED_BYTES_MAX, budget_bytes // 2)
+
     def has_room(self, new: bool) -> bool:
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""
-        return self.memory_bytes() < STORED_BYTES_MAX * (3 if new else 4) // 4
+        return self.memory_bytes() < self.stored_bytes_max * (3 if new else 4) // 4
 
     def leading(self) -> list[M]:
         """Return the coordinators whose partitions this node leads. Each must still check whether it may respond."""

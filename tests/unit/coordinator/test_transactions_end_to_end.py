@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from broker.coordinator.runtime import coordinators
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.machine import Outcome, Write
 from broker.coordinator.runtime.shard import Shard
@@ -312,13 +311,13 @@ def test_too_long_transactional_id_is_refused() -> None:
     client.init()
 
 
-def test_new_transactional_ids_are_refused_when_all_together_take_too_much_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_transactional_ids_are_refused_when_all_together_take_too_much_memory() -> None:
     world = World(1, bumps=True, loss=0)
     client = Client(world)
     client.init()
     one = world.replicated[TRANSACTIONS_TOPIC, 0]
     (machine,) = world.services[one.leader].coordinators.leading()
-    monkeypatch.setattr(coordinators, "STORED_BYTES_MAX", machine.memory_bytes + 1)
+    world.services[one.leader].coordinators.fit_to_budget(2 * (machine.memory_bytes + 1))
     assert client.ask(lambda service, done: service.init_producer("another", 60_000, None, done)).error is ErrorCode.POLICY_VIOLATION
     client.init()
     assert client.add(0) is ErrorCode.NONE, "known ids are used as before"

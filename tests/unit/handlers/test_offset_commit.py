@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from broker.coordinator.runtime import coordinators
 from broker.errors import ErrorCode
 from broker.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
@@ -65,11 +64,12 @@ def test_another_broker_coordinates_the_group(groups: GroupWorld, client: Client
     assert commit(client) == ErrorCode.NOT_COORDINATOR
 
 
-def test_offsets_of_new_groups_are_refused_when_those_of_all_groups_take_too_much_memory(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_offsets_of_new_groups_are_refused_when_those_of_all_groups_take_too_much_memory(groups: GroupWorld, client: Client) -> None:
     """All partitions together: one client could otherwise fill the memory of every replica, also after a restart."""
-    monkeypatch.setattr(coordinators, "STORED_BYTES_MAX", 0)
+    fit_to_budget = groups.broker.coordination.groups.fit_to_budget
+    fit_to_budget(0)
     assert commit(client) == ErrorCode.INVALID_COMMIT_OFFSET_SIZE
-    monkeypatch.undo()
+    fit_to_budget(1 << 20)
     assert commit(client) == 0
-    monkeypatch.setattr(coordinators, "STORED_BYTES_MAX", 0)
+    fit_to_budget(0)
     assert commit(client, offset=8) == 0, "known offsets change as before"

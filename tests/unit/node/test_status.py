@@ -261,6 +261,7 @@ def test_damage_and_a_stalled_loop_are_reported(node):
     node.pause, node.flush = (2300, 40_000), (3400, 40_000)
     reasons = view.health()[1]["reasons"]
     assert {"__meta-0 is quarantined: bad checksum", "the disk is slow: an fsync took 3400 ms"} <= set(reasons)
+    assert b"chronik_quarantined_replicas 1.0" in MetricsText(view.families).render()
     assert "an old segment is damaged: path: position 7: bad checksum" in reasons
     assert "the event loop was blocked for 2300 ms, 10 s ago; nothing was served meanwhile" in reasons
     node.flush = (2400, 40_000)  # its end was noticed only after the pause

@@ -42,6 +42,13 @@ def test_the_keys_act_in_a_node() -> None:
     assert len(process.files.list("data/snapshots")) == 4
 
 
+def test_the_stored_state_of_coordinators_shrinks_with_the_memory_budget() -> None:
+    nodes = Nodes(lambda config: replace(config, kafka={**config.kafka, "queued.max.request.bytes": str(256 * MIB)}))
+    nodes.stop()
+    parts = nodes.processes[0].member.memory_parts()
+    assert [parts[f"state machine of {kind}"][1] for kind in ("groups", "transactions")] == [128 * MIB] * 2
+
+
 @pytest.mark.parametrize(("key", "value"), [("cluster.raft.pre_vote", False), ("cluster.raft.election_timeout_max_ms", 1_100)])
 def test_settings_that_disturb_elections_are_refused(key: str, value: int) -> None:
     with pytest.raises(ConfigError) as caught:
