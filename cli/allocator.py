@@ -1,13 +1,15 @@
 """Tunes glibc's malloc to reuse freed memory instead of returning it to the system at once, which saves page faults for large buffers.
 
 malloc returns only memory at the end of its heap, above a quarter of the memory budget or TRIM_THRESHOLD_BYTES. Free blocks between used ones would
-stay forever: after each peak, such as a follower that catches up, a node would keep some MiB more. `Surplus` returns them when they stay unused.
+stay forever: after each peak, such as a follower that catches up, a node would keep some MiB more. `Surplus` returns them when they stay unused,
+`Ceiling` when the process is about to exceed its memory budget.
 CHRONIK_ALLOCATOR=default switches all of this off; without glibc it has no effect.
 """
 
 from __future__ import annotations
 
 import ctypes
+import mmap
 import os
 from collections.abc import Callable, Mapping
 
@@ -22,6 +24,12 @@ CHECKS = 4
 """Memory is surplus if it was unused at this many checks in a row. To use it again costs page faults."""
 SURPLUS_BYTES = 64 * MIB
 """Less than this is not worth the pause: malloc is locked for some 10 ms while it returns memory."""
+
+CEILING_ABOVE_BUDGET_BYTES = 64 * MIB
+"""Of the 100 MiB that a node may take beyond its budget. The rest is for growth between two checks."""
+REGROWTH_BYTES = 8 * MIB
+GROWTH_BYTES_PER_S = 1024 * MIB
+CEILING_INTERVAL_S_MIN = 0.02
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8
 
@@ -62,6 +70,31 @@ class Surplus:
             self._trim()
 
 
+class Ceiling:
+    """Returns unused memory of malloc to the system when resident memory passes a limit.
+
+    Memory that responses have freed is of no use to large requests, which are mapped, or to threads with another arena. Both would add up.
+    `_lowest_bytes`: least resident memory since the last return. A process that needs more than the limit is left alone until it grows again.
+    """
+
+    __slots__ = ("_limit_bytes", "_lowest_bytes", "_resident_bytes", "_trim")
+
+    def __init__(self, limit_bytes: int, resident_bytes: Callable[[], int], trim: Callable[[], object]) -> None:
+        self._limit_bytes = limit_bytes
+        self._resident_bytes = resident_bytes
+        self._trim = trim
+        self._lowest_bytes = 0
+
+    def check(self) -> float:
+        """Returns the seconds until the next check, in which the process cannot grow much beyond the limit."""
+        resident = self._resident_bytes()
+        if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES):
+            self._trim()
+            self._lowest_bytes = resident = self._resident_bytes()
+        self._lowest_bytes = min(self._lowest_bytes, resident)
+        return max((self._limit_bytes - resident) / GROWTH_BYTES_PER_S, CEILING_INTERVAL_S_MIN)
+
+
 class _Mallinfo2(ctypes.Structure):
     _fields_ = tuple(
         (name, ctypes.c_size_t)
@@ -90,5 +123,22 @@ def return_surplus(env: Mapping[str, str], later: Callable[[float, Callable[[], 
         if found is not None:
             found.check()
             later(CHECK_INTERVAL_S, check)
+
+    check()
+
+
+def keep_within_budget(env: Mapping[str, str], budget_bytes: int, later: Callable[[float, Callable[[], None]], object]) -> None:
+    """Watch resident memory from now on, see `Ceiling`. Does nothing when switched off, or without glibc and /proc."""
+    if env.get("CHRONIK_ALLOCATOR", "") == "default":
+        return
+    try:
+        trim = ctypes.CDLL(None).malloc_trim
+        statm = os.open("/proc/self/statm", os.O_RDONLY)  # stays open, because descriptors may run out
+    except (OSError, AttributeError):
+        return
+    ceiling = Ceiling(budget_bytes + CEILING_ABOVE_BUDGET_BYTES, lambda: int(os.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
+
+    def check() -> None:
+        later(ceiling.check(), check)
 
     check()

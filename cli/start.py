@@ -24,6 +24,7 @@ from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.parent import signal_when_parent_ends
 from cli.worker_directories import with_data
+from wal.settings import WalSettings
 
 SWITCH_SECONDS = 0.0005
 """How long other threads wait for Python's lock while the event loop works. With Python's default of 5 ms, gRPC's thread delivers messages so late on
@@ -56,7 +57,7 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
             from cli import workers  # slow to import
 
             return workers.run(settings, notify_ready, follows)
-        allocator.tune(os.environ, memory_budget_bytes(int_setting(static_settings(config), "queued.max.request.bytes")))
+        allocator.tune(os.environ, _budget_bytes(config))
         prepare_directory(config)
         check_ports(config)
         for tls in filter(None, (config.kafka_tls, config.network.tls)):
@@ -74,6 +75,10 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
             return Exit.UNEXPECTED
         log.error("%s", known)
         return known.code
+
+
+def _budget_bytes(config: NodeConfig) -> int:
+    return memory_budget_bytes(int_setting(static_settings(config), "queued.max.request.bytes"), WalSettings().memory_limit)
 
 
 def _start_again() -> NoReturn:
@@ -147,6 +152,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
     stopping = False
     settle = collector.resume_when_ready(loop.call_later)
     allocator.return_surplus(os.environ, loop.call_later)
+    allocator.keep_within_budget(os.environ, _budget_bytes(config), loop.call_later)
 
     def ready() -> None:
         settle()

@@ -298,6 +298,10 @@ class WalStore(Protocol):
     entry_bytes_max: int  # largest payload of an entry, and largest state that can be installed
     memory_limit_bytes: int  # producers slow down when memory_bytes exceeds it
 
+    @property
+    def cached_bytes(self) -> int:
+        """Memory of entries that are in segments, and kept for readers of the log's end."""
+
     def memory_is_short(self) -> bool:
         """Whether memory_bytes is above three quarters of its limit. Then entries are written behind even if a group has less than a piece.
         Producers that were paused at the limit continue when this is False again."""

@@ -53,9 +53,12 @@ def cores(root: Path = Path("/")) -> int:
     return max(1, found)
 
 
-def memory_budget_bytes(configured: int = -1) -> int:
-    """`configured` (queued.max.request.bytes) if it is above 0, else a quarter of the memory, at least 256 MiB."""
-    return configured if configured > 0 else max(memory_bytes() // BUDGET_SHARE, BUDGET_BYTES_MIN)
+def memory_budget_bytes(configured: int = -1, log_bytes: int = 0) -> int:
+    """`configured` (queued.max.request.bytes) if it is above 0, else a quarter of the memory, at least 256 MiB.
+
+    `log_bytes`: memory that the log cannot do without. The budget is raised to twice that.
+    """
+    return max(configured if configured > 0 else max(memory_bytes() // BUDGET_SHARE, BUDGET_BYTES_MIN), 2 * log_bytes)
 
 
 def raise_descriptor_limit() -> int:

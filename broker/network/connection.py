@@ -21,12 +21,12 @@ from typing import Any, Protocol
 from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
-from broker.network.limits import OTHER_FRAME_BYTES_MAX, ConnectionLimits, describe_bad_size
-from broker.network.partial_frame import PartialFrame
+from broker.network.limits import OTHER_FRAME_BYTES_MAX, SMALL_RESPONSE_BYTES, ConnectionLimits, describe_bad_size
+from broker.network.partial_frame import USUAL_BYTES_MAX, PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.request import STEADY_KEYS, Request
 from broker.network.stats import NetworkStats
-from broker.network.turns import Share, Turns
+from broker.network.turns import AROUND_NS, TURN_SHARE_NS, Share, Turns
 from broker.security.acls import Rights
 from broker.security.session import Session
 from wal.entry import Buffer
@@ -35,16 +35,8 @@ log = logging.getLogger("chronik_server")
 
 _SIZE = struct.Struct(">i")
 _SMALLEST_FRAME = 4  # of a login after SaslHandshake 0; a request has at least 8 bytes, which the dispatcher checks
-SMALL_RESPONSE_BYTES = 64 * 1024
-"""Responses up to this size are sent even if the memory budget is used up."""
 _JOIN_BYTES = 32 * 1024
 _PRODUCE_PREFIX = b"\x00\x00"
-
-TURN_SHARE_NS = 500_000
-"""Time that requests of one connection may take before others go first."""
-AROUND_NS = 20_000
-"""Time to receive a request and to send its response. For a cheap one, this is more than the time in its handler."""
-
 _REPORT_STEP_BYTES = 16 * 1024
 """The memory budget is updated when the memory that a connection holds has changed by this much."""
 
@@ -293,10 +285,15 @@ class Connection(asyncio.BufferedProtocol):
         self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
 
     def _grow_frame(self, frame: PartialFrame) -> None:
-        """Accept more data of a frame. Without room in the memory budget, reading pauses until there is some."""
-        if frame.step_bytes() > self._listener.budget.free_bytes:
+        """Accept more data of a frame. Reading pauses until there is room in the memory budget, and for a large one until its turn."""
+        if not frame.has_room(self._listener.budget):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
+        if frame.length > USUAL_BYTES_MAX:
+            if self.steady.turns.full:
+                self._end_turn(self.steady)
+                return
+            self.steady.turns.charge(self.steady, frame.step_bytes(), time.perf_counter_ns())  # a byte takes about a nanosecond
         try:
             frame.grow()
         except OSError as error:
@@ -325,7 +322,7 @@ class Connection(asyncio.BufferedProtocol):
                 if length > OTHER_FRAME_BYTES_MAX and view[start] | view[start + 1]:
                     self.refuse(f"a request of {length} bytes is too large; only Produce requests may be larger than {OTHER_FRAME_BYTES_MAX}")
                     return
-                known = length <= self._largest_frame and length <= self._listener.budget.free_bytes // 2
+                known = length <= self._largest_frame and length <= self._listener.budget.free_bytes // 16
                 self._frame = PartialFrame(view[start:end], length, at_once=known)
                 self._deadlines.partial_since_ms = -1
                 return
@@ -489,6 +486,7 @@ class Connection(asyncio.BufferedProtocol):
             self.update_memory()
         if self._frame is not None and self._frame.filled == self._frame.ready_bytes and not self.blocked & blocked_by.MEMORY:
             self._grow_frame(self._frame)
+            self.update_memory()
         self._update_reading()
 
     def _flush(self) -> None:
@@ -534,7 +532,7 @@ class Connection(asyncio.BufferedProtocol):
                 budget.crossed()
         frame = self._frame
         if frame is not None:
-            stop = frame.filled == frame.ready_bytes and frame.step_bytes() > listener.budget.free_bytes
+            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget)
         else:
             stop = listener.budget.short and held - self.waiting_bytes - len(self._head) > listener.share_bytes
         if stop:
@@ -572,6 +570,8 @@ class Connection(asyncio.BufferedProtocol):
         wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self.waiting_bytes < limit_bytes
         if self.produces and (self._waiting or self.blocked & blocked_by.EXCLUSIVE):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
+        if self._frame is not None and self._frame.filled == self._frame.ready_bytes:
+            wanted = False
         if wanted == self._reading:
             return
         self._reading = wanted

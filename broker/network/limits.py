@@ -6,6 +6,8 @@ from dataclasses import dataclass
 
 OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
 """Size limit of requests other than Produce. A larger one is refused before it is received."""
+SMALL_RESPONSE_BYTES = 64 * 1024
+"""Responses up to this size are sent even if the memory budget is used up."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,12 @@ from __future__ import annotations
 
 import mmap
 
+from broker.memory import MemoryBudget
+
+USUAL_BYTES_MAX = 1088 * 1024
+"""With their default settings, clients send no larger requests. Larger ones wait for their turn before each step."""
+_AT_ONCE_BYTES_MAX = 4 * 1024 * 1024
+_ROOM_FACTOR = 16
 _FIRST_BYTES = 16 * 1024
 _STEP_BYTES = 1024 * 1024
 _MAPPING = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
@@ -19,16 +25,22 @@ class PartialFrame:
     __slots__ = ("buffer", "filled", "length", "ready_bytes")
 
     def __init__(self, arrived: memoryview, length: int, at_once: bool) -> None:
-        """`at_once`: make the buffer in full, because the connection has completed such a frame before and there is room."""
+        """`at_once`: make the buffer in full, because the connection has completed such a frame before and there is room. Not if it is huge."""
         self.filled = len(arrived)
         self.length = length
-        self.ready_bytes = length if at_once else min(length, max(_FIRST_BYTES, 4 * self.filled))
+        self.ready_bytes = length if at_once and length <= _AT_ONCE_BYTES_MAX else min(length, max(_FIRST_BYTES, 4 * self.filled))
         self.buffer = memoryview(bytearray(self.ready_bytes))
         self.buffer[: self.filled] = arrived
 
     def step_bytes(self) -> int:
         """Memory that `grow` will take."""
         return min(self.length - self.filled, _STEP_BYTES)
+
+    def has_room(self, budget: MemoryBudget) -> bool:
+        """Whether the frame may grow. While memory is short, all of its rest must fit, and leave room for smaller requests and for fetches."""
+        if not budget.short:
+            return self.step_bytes() <= budget.free_bytes
+        return self.length - self.filled + budget.part(_ROOM_FACTOR * self.length) <= budget.free_bytes
 
     def grow(self) -> None:
         """Accept the next step of data. Raises OSError when there is no memory.

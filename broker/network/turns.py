@@ -17,6 +17,10 @@ from collections.abc import Callable
 from typing import Any
 
 TURN_NS = 1_000_000
+TURN_SHARE_NS = 500_000
+"""Time that requests of one connection may take before others go first."""
+AROUND_NS = 20_000
+"""Time to receive a request and to send its response. For a cheap one, this is more than the time in its handler."""
 WINDOW_NS = 2 * TURN_NS
 CREDIT_NS = 10_000_000
 NEW_NS = 2_000_000

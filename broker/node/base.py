@@ -52,8 +52,7 @@ class NodeBase:
         self.files = environment.files
         self.directory = str(config.data_dir)
         self.identities = IdentityStore(self.files, self.directory)
-        budget_bytes = memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes"))
-        self.memory = MemoryBudget(max(budget_bytes, 2 * environment.wal.memory_limit))  # the log cannot do with less, and gets at most half
+        self.memory = MemoryBudget(memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes"), environment.wal.memory_limit))
         entries, size = profile_limits(config.storage.profile)
         entries = config.storage.commit_batch_entries or entries
         settings = replace(environment.wal, segment_bytes=config.storage.segment_size_bytes, flush_entries_max=entries, flush_bytes_max=size)

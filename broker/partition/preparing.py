@@ -94,6 +94,7 @@ class Preparation:
             plain = self._expand(batch.codec, self.records[start : batch.position + batch.size], min(left, self._max_batch_bytes))
             left -= len(plain)
             places = find_null_keys(bytes(plain), batch.record_count, PROBLEMS_MAX - len(problems))
+            del plain  # before the next batch is decompressed
             problems += [RecordProblem(before + place, text) for place in places]
             if len(problems) >= PROBLEMS_MAX:
                 break

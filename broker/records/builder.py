@@ -97,6 +97,7 @@ def recompress(
             plain = expand(info.codec, batch[HEADER_BYTES:], min(left, max_bytes))
             left -= len(plain)
             body: Buffer = compress(codec, plain, level)
+            del plain  # before the next batch is decompressed
             fields = list(HEADER.unpack_from(batch))
             fields[1] = HEADER_BYTES + len(body) - LOG_OVERHEAD_BYTES
             fields[5] = (info.attributes & ~CODEC_MASK) | codec

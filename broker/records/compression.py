@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from enum import IntEnum
+from io import BytesIO
 from struct import Struct, error
 
 import cramjam
@@ -78,12 +79,12 @@ def _too_large(max_bytes: int) -> TooLargeError:
 
 
 def _gunzip(data: Buffer, max_bytes: int) -> bytes:
-    pieces: list[bytes] = []
+    output = BytesIO()
     total = 0
     rest: Buffer = data
     for _ in range(STREAMS_MAX):
         if not rest:
-            return b"".join(pieces)
+            return output.getvalue()
         stream = zlib.decompressobj(wbits=31)
         while not stream.eof:
             piece = stream.decompress(rest, min(_PIECE_BYTES, max_bytes - total + 1))
@@ -92,7 +93,7 @@ def _gunzip(data: Buffer, max_bytes: int) -> bytes:
             total += len(piece)
             if total > max_bytes:
                 raise _too_large(max_bytes)
-            pieces.append(piece)
+            output.write(piece)
             rest = stream.unconsumed_tail
         rest = stream.unused_data
     raise CompressionError(f"batch has {STREAMS_MAX} or more gzip streams")
@@ -101,7 +102,7 @@ def _gunzip(data: Buffer, max_bytes: int) -> bytes:
 def _unsnappy(data: memoryview, max_bytes: int) -> Buffer:
     if bytes(data[:8]) != _XERIAL_MAGIC:
         return _unsnappy_block(data, max_bytes, 0)
-    pieces: list[Buffer] = []
+    output = BytesIO()
     total, position = 0, len(_XERIAL_HEADER)
     while position < len(data):
         (length,) = _BIG.unpack_from(data, position)
@@ -110,9 +111,9 @@ def _unsnappy(data: memoryview, max_bytes: int) -> Buffer:
             raise CompressionError("snappy block is truncated")
         piece = _unsnappy_block(data[position : position + length], max_bytes, total)
         total += len(piece)
-        pieces.append(piece)
+        output.write(piece)
         position += length
-    return b"".join(pieces)
+    return output.getvalue()
 
 
 def _unsnappy_block(block: memoryview, max_bytes: int, before: int) -> bytearray:
@@ -137,6 +138,7 @@ def _unlz4(data: Buffer, max_bytes: int) -> memoryview:
             if capacity >= max_bytes:
                 raise _too_large(max_bytes) from cause
             capacity = min(max_bytes, capacity * 4)
+            del output  # before the larger one is allocated
             continue
         except OSError as cause:
             raise CompressionError(f"lz4 stream is damaged: {cause}") from cause
@@ -146,12 +148,12 @@ def _unlz4(data: Buffer, max_bytes: int) -> memoryview:
 def _unzstd(data: Buffer, max_bytes: int) -> bytes:
     """Fed in small pieces: four compressed bytes give at most one block of 128 KiB, so one step exceeds the limit by at most 512 KiB."""
     factory = zstandard.ZstdDecompressor(max_window_size=max(_ZSTD_WINDOW_BYTES, 1 << (max_bytes - 1).bit_length()))
-    pieces: list[bytes] = []
+    output = BytesIO()
     total = 0
     rest: Buffer = data
     for _ in range(STREAMS_MAX):
         if not rest:
-            return b"".join(pieces)
+            return output.getvalue()
         stream = factory.decompressobj()
         view = memoryview(rest)
         position = 0
@@ -164,7 +166,7 @@ def _unzstd(data: Buffer, max_bytes: int) -> bytes:
             total += len(piece)
             if total > max_bytes:
                 raise _too_large(max_bytes)
-            pieces.append(piece)
+            output.write(piece)
         rest = b"".join((stream.unused_data, view[position:]))
     raise CompressionError(f"batch has {STREAMS_MAX} or more zstd streams")
 

@@ -14,7 +14,9 @@ SAVED_BYTES_MAX = 256 * 1024 * 1024
 class ExpansionLimit:
     """A token bucket for what batches grow beyond FREE_FACTOR times their size. One per node; compressed batches come from one thread only."""
 
-    def __init__(self) -> None:
+    def __init__(self, batch_bytes_max: int = SAVED_BYTES_MAX) -> None:
+        """`batch_bytes_max`: memory that the node has for one decompressed batch."""
+        self._batch_bytes_max = batch_bytes_max
         self._saved_bytes = SAVED_BYTES_MAX
         self._filled_ms = 0
 
@@ -25,6 +27,7 @@ class ExpansionLimit:
         if arrived_ms > self._filled_ms:
             self._saved_bytes = min(self._saved_bytes + (arrived_ms - self._filled_ms) * BYTES_PER_MS, SAVED_BYTES_MAX)
             self._filled_ms = arrived_ms
+        max_bytes = min(max_bytes, self._batch_bytes_max)
         free = FREE_FACTOR * len(data)
         used = max_bytes if self._saved_bytes > 0 else min(free, max_bytes)
         try:

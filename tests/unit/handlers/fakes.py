@@ -22,6 +22,7 @@ from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, To
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations import AlterCredentials, CreateAcls, DeleteAcls, NewTopic
 from broker.metadata.records import CredentialChanged
+from broker.network import blocked_by
 from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
@@ -469,6 +470,12 @@ class Client:
             buffer[: len(piece)] = piece
             self.connection.buffer_updated(len(piece))
             position += len(piece)
+            self.take_turn_to_receive()
+
+    def take_turn_to_receive(self) -> None:
+        """Let a large request continue that waits for the next turn of the event loop."""
+        while self.connection.blocked & blocked_by.TURN and not self.connection.get_buffer(-1):
+            self.connection.steady.turns._serve()
 
     def frame(self, key: int, version: int, body: bytes, correlation: int | None = None, client_id: bytes | None = b"test") -> bytes:
         if correlation is None:

@@ -49,6 +49,7 @@ def send_while_read(client: Client, data: bytes) -> int:
         buffer[: len(piece)] = piece
         client.connection.buffer_updated(len(piece))
         position += len(piece)
+        client.take_turn_to_receive()
     return position
 
 
@@ -339,7 +340,7 @@ def test_small_requests_that_were_received_together_are_handled_while_the_budget
 def test_a_client_cannot_keep_a_large_request_behind_a_response_that_it_does_not_read() -> None:
     server = Bounded(64 * MIB)
     client = server.client()
-    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(56 * MIB)))
+    send_while_read(client, client.frame(FETCH, 1, b"") + client.frame(PRODUCE, 1, bytes(55 * MIB)))
     client.transport.unread_bytes = 2 * MIB
     client.connection.pause_writing()
     server.requests[0].reply_parts([bytes(2 * MIB)], 2 * MIB)

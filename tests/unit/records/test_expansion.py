@@ -9,7 +9,10 @@ import zstandard
 
 from broker.errors import KafkaError
 from broker.records import expansion
-from broker.records.compression import STREAMS_MAX, Codec, CompressionError, compress, decompress
+from broker.records.batch import check_batches
+from broker.records.builder import build_batch, recompress
+from broker.records.compression import STREAMS_MAX, Codec, CompressionError, TooLargeError, compress, decompress
+from broker.records.reader import Record
 
 MIB = 1 << 20
 
@@ -42,3 +45,21 @@ def test_little_is_decompressed_beyond_the_limit(used_up: expansion.ExpansionLim
 def test_a_batch_has_few_streams(codec: Codec) -> None:
     with pytest.raises(CompressionError, match="streams"):
         decompress(codec, bytes(compress(codec, b"")) * STREAMS_MAX, MIB)
+
+
+def test_a_small_node_decompresses_only_small_batches() -> None:
+    with pytest.raises(TooLargeError):
+        expansion.ExpansionLimit(MIB).decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB + 1)), 64 * MIB)
+
+
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4])
+def test_recompression_holds_the_records_of_one_batch_once(codec: Codec) -> None:
+    """It held them twice, and those of the batch before."""
+    records = memoryview(build_batch([Record(0, 0, b"key", bytes(8 * MIB))], codec) * 2)
+    batches = check_batches(records, MIB, 16 * MIB)
+    tracemalloc.start()
+    try:
+        recompress(records, batches, Codec.LZ4 if codec == Codec.GZIP else Codec.GZIP, 9 * MIB, 64 * MIB)
+        assert tracemalloc.get_traced_memory()[1] < 12 * MIB
+    finally:
+        tracemalloc.stop()

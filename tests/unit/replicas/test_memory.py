@@ -12,7 +12,7 @@ from tests.clock import ManualClock
 
 class Store:
     def __init__(self) -> None:
-        self.memory_bytes, self.memory_limit_bytes = 0, 100
+        self.memory_bytes, self.memory_limit_bytes, self.cached_bytes = 0, 100, 0
 
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= 75
@@ -48,3 +48,10 @@ def test_producers_pause_while_too_many_batches_are_pending(store: Store) -> Non
     assert pressure.paused
     watch.pending_bytes_changed(-PENDING_LIMIT_BYTES // 2)
     assert not pressure.paused
+
+
+def test_the_log_cache_counts_against_the_budget(store: Store) -> None:
+    budget = MemoryBudget(1 << 40)
+    store.memory_bytes, store.cached_bytes = 10, 20
+    MemoryWatch(store, Pressure(), ManualClock(), budget.account("log")).check()  # type: ignore[arg-type]
+    assert budget.used_bytes == 30

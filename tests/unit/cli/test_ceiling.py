@@ -1,0 +1,40 @@
+"""Freed memory goes back to the system before the process exceeds its budget."""
+
+from __future__ import annotations
+
+from cli.allocator import CEILING_INTERVAL_S_MIN, MIB, Ceiling
+
+
+class Process:
+    def __init__(self) -> None:
+        self.used_mib = self.freed_mib = self.trims = 0
+        self.ceiling = Ceiling(300 * MIB, lambda: (self.used_mib + self.freed_mib) * MIB, self.trim)
+
+    def trim(self) -> None:
+        self.freed_mib = 0
+        self.trims += 1
+
+    def check(self, used_mib: int, freed_mib: int = 0) -> float:
+        self.used_mib, self.freed_mib = used_mib, freed_mib
+        return self.ceiling.check()
+
+
+def test_freed_memory_is_kept_only_below_the_limit() -> None:
+    process = Process()
+    process.check(100, 190)
+    assert process.freed_mib == 190
+    process.check(120, 190)
+    assert process.freed_mib == 0
+
+
+def test_checks_are_frequent_only_near_the_limit() -> None:
+    process = Process()
+    assert process.check(44) == 0.25
+    assert process.check(299) == CEILING_INTERVAL_S_MIN
+
+
+def test_a_process_that_needs_more_than_the_limit_is_left_alone_until_it_grows() -> None:
+    process = Process()
+    for used_mib, trims in ((400, 1), (401, 1), (420, 2), (200, 2), (310, 3)):
+        process.check(used_mib)
+        assert process.trims == trims
