@@ -62,7 +62,16 @@ class Honest:
         sent = sum(len(history.sends) for history in self._histories)
         if self.consumed != sent:
             found.append(f"the honest group was given {self.consumed} of {sent} records")
+        if (committed := self._committed()) != sent:
+            found.append(f"the honest group has committed {committed} of {sent} records")
         return found
+
+    def _committed(self) -> int:
+        consumer = Consumer(self._settings(**{"group.id": HONEST}))
+        try:
+            return sum(one.offset for one in consumer.committed([TopicPartition(HONEST, number) for number in range(PARTITIONS)], END_SECONDS))
+        finally:
+            consumer.close()
 
     def _settings(self, **more: Any) -> dict[str, Any]:
         return {"bootstrap.servers": self._bootstrap, **QUIET, "socket.timeout.ms": 30_000, **more}
@@ -104,9 +113,8 @@ class Honest:
         return delivered
 
     def _consume(self) -> None:
-        consumer = Consumer(
-            self._settings(**{"group.id": HONEST, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 500, "session.timeout.ms": 45_000})
-        )
+        settings = {"group.id": HONEST, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 500, "session.timeout.ms": 45_000}
+        consumer = Consumer(self._settings(**settings))
 
         def assigned(_consumer: Consumer, _partitions: list[TopicPartition]) -> None:
             self.assigned += 1

@@ -18,14 +18,16 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import active_children, get_context
 from pathlib import Path
+from typing import NamedTuple
 
 from broker.io.machine import BUDGET_BYTES_MIN
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.fuzz.crowd import crowd
+from tests.fuzz.heavy import LARGE, RECOMPRESSED, attack_heavily
 from tests.fuzz.honest import PARTITIONS, Honest
 from tests.fuzz.sessions import Attack, Session
-from tests.fuzz.values import HONEST, SCRATCH, STABLE
+from tests.fuzz.values import HONEST, INTERNAL, SCRATCH, STABLE
 from tests.integration.support import make_topic
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
@@ -47,10 +49,23 @@ ENVIRONMENT = {
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3",
     "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "3",
 }
+TOPIC_SETTINGS = {"compacted": {"cleanup.policy": "compact"}, LARGE: {"retention.ms": "-1"}, RECOMPRESSED: {"compression.type": "zstd"}}
+UNMOVED = (HONEST, *STABLE, LARGE, RECOMPRESSED)
+"""Topics whose leaders no request may change, like those of the internal ones."""
 _WRONG = re.compile(r"Traceback|unexpected error|InvariantError|AssertionError")
 _CLIENT = re.compile(r"from 127\.0\.0\.1:(\d+)")
 _PAUSE = re.compile(r"event loop paused for \d+ ms, of which it worked (\d+) ms")
-_ELECTED = re.compile(rf"\b(__meta|(?:__consumer_offsets|__transaction_state|{HONEST}|{'|'.join(STABLE)})-\d+): Became leader")
+
+
+class Plan(NamedTuple):
+    """Size of an attack. `main` explains the fields."""
+
+    requests: int
+    connections: int
+    crowd: int
+    wave_seconds: float
+    seconds: float = 1e9
+    quiet_seconds: float = QUIET_SECONDS
 
 
 def resident_bytes(node: NodeProcess, what: str = "VmRSS") -> int:
@@ -68,17 +83,25 @@ def topic_ids(cluster: ProcessCluster) -> dict[str, bytes]:
 
 def prepare(cluster: ProcessCluster) -> None:
     """Create all topics, and wait until their preferred leaders lead."""
-    for name in (HONEST, *STABLE, *SCRATCH):
-        make_topic(cluster, name, PARTITIONS)
+    for name in (*UNMOVED, *SCRATCH):
+        make_topic(cluster, name, PARTITIONS, settings=TOPIC_SETTINGS.get(name))
     with Wire(cluster.nodes[1].kafka, 60.0) as wire:
-        find = FindCoordinatorRequest(key="any", key_type=1)
-        wait_until("a coordinator of transactions", lambda: not wire.send(find, FindCoordinatorResponse, 2).error_code)
+        finds = [FindCoordinatorRequest(key="any", key_type=key_type) for key_type in (0, 1)]
+        wait_until("the coordinators", lambda: not any(wire.send(find, FindCoordinatorResponse, 2).error_code for find in finds))
 
     def settled() -> bool:
         listed = json.loads(cluster.nodes[1].get("/admin/cluster/partitions")[1])
         return all(one["leader"] == one["replicas"][0] for one in listed if one["topic"] != "__meta")
 
     wait_until("the preferred leaders", settled, 90)
+
+
+def terms(node: NodeProcess) -> dict[str, int]:
+    """By partition. Unlike the log, which limits its lines, they show every election."""
+    (meta,) = re.findall(r'^chronik_raft_term\{partition="__meta"\} (\d+)', node.get("/metrics")[1], re.MULTILINE)
+    with Wire(node.kafka, 60.0) as wire:
+        found = {f"{name}-{one.partition_index}": one.leader_epoch for name in (*UNMOVED, *INTERNAL) for one in wire.topic(name).partitions}
+    return found | {"__meta": int(meta)}
 
 
 class Watch:
@@ -88,6 +111,7 @@ class Watch:
         self._nodes = list(cluster.nodes.values())
         self._logs = {node.node: node.log.stat().st_size for node in self._nodes}
         self._memory = {node.node: resident_bytes(node) for node in self._nodes}
+        self._terms = {node.node: terms(node) for node in self._nodes}
 
     def findings(self, attack: Attack) -> list[str]:
         found = []
@@ -100,6 +124,7 @@ class Watch:
             if peak > min(BUDGET_BYTES + OWN_BYTES, self._memory[node.node] + GROWTH_BYTES_MAX):
                 found.append(f"node {node.node} took {peak // MIB} MiB")
             found += [f"node {node.node}: {line}" for line in self._lines(node, attack)]
+            found += [f"node {node.node}: {name} has a new term, {term}" for name, term in terms(node).items() - self._terms[node.node].items()]
         return found
 
     def _lines(self, node: NodeProcess, attack: Attack) -> Iterator[str]:
@@ -107,7 +132,7 @@ class Watch:
             log.seek(self._logs[node.node])
             for line in log.read().decode(errors="replace").split("\n"):
                 pause = _PAUSE.search(line)
-                if _WRONG.search(line) or _ELECTED.search(line) or (pause is not None and int(pause[1]) > WORK_MS_MAX):
+                if _WRONG.search(line) or (pause is not None and int(pause[1]) > WORK_MS_MAX):
                     client = _CLIENT.search(line)
                     session = attack.session_of(int(client[1])) if client is not None else -1
                     yield f"{line[:400]}{f'  (--seed {attack.seed} --session {session})' if session >= 0 else ''}"
@@ -149,12 +174,12 @@ def _lower_priority(idle: bool) -> None:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
 
-def _run(attack: Attack, requests: int, connections: int, crowded: int, seconds: float) -> Attack:
+def _run(attack: Attack, plan: Plan) -> Attack:
     """Runs in a process of its own, so that it disturbs neither the honest client nor its clock."""
 
     async def run() -> None:
-        async with crowd(attack.ports, crowded):
-            await attack.run(requests, connections, seconds)
+        async with crowd(attack.ports, plan.crowd):
+            await attack.run(plan.requests, plan.connections, plan.seconds)
 
     try:
         asyncio.run(run())
@@ -163,25 +188,26 @@ def _run(attack: Attack, requests: int, connections: int, crowded: int, seconds:
     return attack
 
 
-def hostile(
-    cluster: ProcessCluster, attack: Attack, requests: int, connections: int, crowded: int, seconds: float = 1e9, quiet_seconds: float = QUIET_SECONDS
-) -> list[str]:
-    """Attack a prepared cluster. Returns all problems; [] if there are none."""
+def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
+    """Attack a prepared cluster, with generated requests and then with huge ones. Returns all problems; [] if there are none."""
     honest = Honest(cluster.bootstrap)
     honest.start()
     wait_until("the group of the well-behaved client", lambda: honest.consumed)
-    time.sleep(quiet_seconds / 3)  # slow requests right after a start would make the comparison easy
+    time.sleep(plan.quiet_seconds / 3)  # slow requests right after a start would make the comparison easy
     quiet = time.monotonic()
-    time.sleep(quiet_seconds)
+    time.sleep(plan.quiet_seconds)
     watch = Watch(cluster)
     nodes = list(cluster.nodes.values())
     used = [cpu_seconds(node) for node in nodes]
     start, stolen = time.monotonic(), stolen_seconds()
-    measures_latency = quiet_seconds >= QUIET_SECONDS
+    measures_latency = plan.quiet_seconds >= QUIET_SECONDS
+    failure: BaseException | None = None
     with ProcessPoolExecutor(1, get_context("spawn"), _lower_priority, (measures_latency,)) as process:
-        attack = process.submit(_run, attack, requests, connections, crowded, seconds).result()
-    end = time.monotonic()
-    shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
+        attack = process.submit(_run, attack, plan).result()
+        end = time.monotonic()
+        shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
+        if all(node.running for node in nodes):
+            failure = process.submit(attack_heavily, nodes[0].node, nodes[0].kafka, plan.wave_seconds).exception()
     honest.stop()
     print(f"{attack.sent} requests in {end - start:.0f} s, seed {attack.seed}: {dict(attack.outcomes)}")
     print(f"  CPU of the nodes: {', '.join(f'{share:.0f} %' for share in shares)}; of the attack: {100 * attack.cpu_seconds / (end - start):.0f} %")
@@ -191,10 +217,13 @@ def hostile(
             print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
     before_s, meanwhile_s = honest.p99(quiet, start), honest.p99(start, end)
     print(f"  honest p99: {1000 * before_s:.1f} ms before, {1000 * meanwhile_s:.1f} ms meanwhile")
+    print(f"  honest p99 beside huge requests: {1000 * honest.p99(end, time.monotonic()):.1f} ms")
     print(f"  a new honest client waited for {honest.slowest_start_s:.1f} s at most")
     found = [*watch.findings(attack), *honest.findings()]
-    if attack.sent < requests and end - start < seconds:
-        found.append(f"only {attack.sent} of {requests} requests were sent")
+    if failure is not None:
+        found.append(f"the huge requests were broken off: {failure!r}")
+    if attack.sent < plan.requests and end - start < plan.seconds:
+        found.append(f"only {attack.sent} of {plan.requests} requests were sent")
     if measures_latency and meanwhile_s > LATENCY_FACTOR_MAX * before_s:
         found.append(f"the honest client's p99 was {meanwhile_s / before_s:.1f} times its quiet value")
     for node in (node for node in nodes if measures_latency and node.running):
@@ -230,6 +259,7 @@ def main() -> int:
     parser.add_argument("--requests", type=int, default=1_000_000)
     parser.add_argument("--connections", type=int, default=64, help="that send at the same time")
     parser.add_argument("--crowd", type=int, default=1_000, help="further connections: half requests, garbage, no reading, connecting in a loop")
+    parser.add_argument("--wave-seconds", type=float, default=12, help="for each kind of huge request, after the generated ones")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--first", type=int, default=0, help="number of the first session, to continue an earlier run")
     parser.add_argument("--seconds", type=float, default=1e9, help="end after this time, although requests are left")
@@ -243,7 +273,7 @@ def main() -> int:
             found = replay(cluster, options.seed, options.session)
         else:
             attack = attack_on(cluster, options.seed, options.first)
-            found = hostile(cluster, attack, options.requests, options.connections, options.crowd, options.seconds)
+            found = hostile(cluster, attack, Plan(options.requests, options.connections, options.crowd, options.wave_seconds, options.seconds))
     print(*found, sep="\n")
     return 1 if found else 0
 

@@ -17,12 +17,14 @@ from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
 QUIET = {"log_level": 0, "socket.timeout.ms": 2000, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 200}
+ADMIN = {**QUIET, "socket.timeout.ms": 30_000}
+"""For librdkafka's AdminClient, which gives up a request after this time instead of repeating it."""
 
 
-def make_topic(cluster: ProcessCluster, name: str, partitions: int = 1, replicas: int = 3) -> str:
+def make_topic(cluster: ProcessCluster, name: str, partitions: int = 1, replicas: int = 3, settings: dict[str, str] | None = None) -> str:
     """Create a topic, wait until every node knows it, and return its name."""
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
-    admin.create_topics([NewTopic(name, partitions, replicas)], request_timeout=30)[name].result(40)
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
+    admin.create_topics([NewTopic(name, partitions, replicas, config=settings or {})], request_timeout=30)[name].result(40)
     wait_known(cluster, name)
     return name
 
@@ -46,7 +48,7 @@ def wait_known(cluster: ProcessCluster, topic: str, seconds: float = 30.0) -> No
 
 def lead_again(cluster: ProcessCluster, topic: str, node: int, seconds: float = 60.0) -> None:
     """Wait until `node`, the preferred leader of partition 0, leads it. Asks for it, because the cluster would wait for half a minute."""
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
 
     def leads() -> bool:
         if cluster.partition_leader(topic) != node:

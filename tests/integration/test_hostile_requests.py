@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.fuzz.hostile import ENVIRONMENT, attack_on, hostile, prepare, replay
+from tests.fuzz.hostile import ENVIRONMENT, Plan, attack_on, hostile, prepare, replay
 from tests.processes import ProcessCluster
 
 PATIENT = {"CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": "5000"}
@@ -14,6 +14,6 @@ PATIENT = {"CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": "5000"}
 def test_hostile_requests_disturb_neither_nodes_nor_an_honest_client(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, 3, ENVIRONMENT | PATIENT) as cluster:
         prepare(cluster)
-        found = hostile(cluster, attack_on(cluster, seed=1), requests=1_500, connections=32, crowded=60, quiet_seconds=1.0)
+        found = hostile(cluster, attack_on(cluster, seed=1), plan=Plan(requests=1_500, connections=32, crowd=60, wave_seconds=1.0, quiet_seconds=1.0))
         assert found == [], "\n".join(found)
         assert replay(cluster, seed=1, number=0) == []

@@ -1,0 +1,106 @@
+"""Hostile clients whose requests or responses are huge. Generated requests stay below 2 MB, so they never fill the memory budget."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import struct
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchTopic
+from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from broker.records.builder import build_batch
+from broker.records.reader import Record
+from tests.fuzz.typed import Typed
+from tests.wire import Wire
+
+LARGE: Final = "large"
+"""Topic that gets MEGABYTES of records."""
+RECOMPRESSED: Final = "recompressed"
+MEGABYTES: Final = 50
+CONNECTIONS: Final = 40
+PIECE_BYTES: Final = 1 << 18
+_GZIP: Final = 1
+
+
+class Wave(NamedTuple):
+    """Each connection sends `frame` again and again. It sleeps for `pause_s` before each piece of the response."""
+
+    name: str
+    frame: bytes
+    pause_s: float = 0.0
+
+
+def _batch(size_bytes: int, codec: int = 0) -> bytes:
+    return bytes(build_batch([Record(0, 1_700_000_000_000, b"key", bytes(size_bytes))], codec))
+
+
+def _produce(partition: int, records: dict[str, bytes]) -> ProduceRequest:
+    topics = [TopicProduceData(name=name, partition_data=[PartitionProduceData(index=partition, records=data)]) for name, data in records.items()]
+    return ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=topics)
+
+
+def _fetch(partition: int, times: int) -> bytes:
+    topic = FetchTopic(topic=LARGE, partitions=[FetchPartition(partition=partition, partition_max_bytes=MEGABYTES << 20)] * times)
+    return Typed(FetchRequest(max_bytes=MEGABYTES << 20, session_epoch=-1, topics=[topic]), 11).frame(1)
+
+
+def waves(large: int, recompressed: int) -> Iterator[Wave]:
+    """The arguments are the partitions of these topics that the attacked node leads."""
+    yield Wave("large responses that nobody reads", _fetch(large, 1), 1e9)
+    yield Wave("large responses that are read slowly", _fetch(large, 1), 0.1)
+    for megabytes in (MEGABYTES, 7):  # forty of the first kind do not fit into the budget
+        padded = _produce(large, {LARGE: _batch(10), "unknown": bytes(megabytes << 20)})
+        yield Wave(f"a small batch in a request of {megabytes} MB", Typed(padded, 7).frame(1))
+    yield Wave("a Fetch of 16 MB", _fetch(large, 570_000))
+    offsets = ListOffsetsTopic(name=LARGE, partitions=[ListOffsetsPartition(partition_index=large, timestamp=-1)] * 500_000)
+    yield Wave("a ListOffsets of 8 MB", Typed(ListOffsetsRequest(replica_id=-1, topics=[offsets]), 5).frame(1))
+    yield Wave("highly compressed batches", Typed(_produce(recompressed, {RECOMPRESSED: _batch(30 << 20, _GZIP) * 40}), 7).frame(1))
+
+
+async def _repeat(port: int, wave: Wave, outcomes: Counter[str]) -> None:
+    frame = memoryview(wave.frame)
+    while True:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        try:
+            while True:
+                for start in range(0, len(frame), PIECE_BYTES):  # in one piece, each connection would keep a copy
+                    writer.write(frame[start : start + PIECE_BYTES])
+                    await writer.drain()
+                outcomes["sent"] += 1
+                (size,) = struct.unpack(">i", await reader.readexactly(4))
+                for start in range(0, size, PIECE_BYTES):
+                    await asyncio.sleep(wave.pause_s)
+                    await reader.readexactly(min(PIECE_BYTES, size - start))
+                outcomes["answered"] += 1
+        except (ConnectionError, asyncio.IncompleteReadError):
+            outcomes["closed by the node"] += 1
+        finally:
+            writer.transport.abort()
+        await asyncio.sleep(1)
+
+
+async def _send(port: int, wave: Wave, seconds: float) -> Counter[str]:
+    outcomes: Counter[str] = Counter()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds), asyncio.TaskGroup() as tasks:
+            for _ in range(CONNECTIONS):
+                tasks.create_task(_repeat(port, wave, outcomes))
+    return outcomes
+
+
+def attack_heavily(node: int, port: int, seconds: float) -> None:
+    """Send each wave to one node for `seconds`, and print what became of its requests."""
+    with Wire(port, 60.0) as wire:
+        large, recompressed = (
+            next(one.partition_index for one in wire.topic(name).partitions if one.leader_id == node) for name in (LARGE, RECOMPRESSED)
+        )
+        request = _produce(large, {LARGE: _batch(1_000_000)})
+        for _ in range(MEGABYTES):
+            (stored,) = wire.send(request, ProduceResponse, 7).responses[0].partition_responses
+            assert not stored.error_code, stored
+    for wave in waves(large, recompressed):
+        print(f"  {wave.name}: {dict(asyncio.run(_send(port, wave, seconds)))}", flush=True)
