@@ -111,11 +111,16 @@ def check_group(bootstrap: str, number: int) -> None:
 def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: list[NodeProcess], seconds: float) -> list[str]:
     """Fill these disks, check what clients see, and free them."""
     alone = len(victims) < len(cluster.nodes)
+    load.wait_written(time.monotonic())
+    stored = read_partition(cluster.bootstrap, KEPT, 1)
     for node in victims:
         ballast.fill(node)
     for node in victims:
         wait_until(f"node {node.node} to notice that its disk is full", lambda node=node: is_full(node), 120)  # type: ignore[misc]
     found: list[str] = []
+
+    def check_reads() -> None:
+        assert stored and read_partition(cluster.bootstrap, KEPT, 1)[: len(stored)] == stored, "records cannot be read while disks are full"
 
     def squeeze() -> None:
         for node in victims:
@@ -130,12 +135,12 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
         number += 1
         squeeze()
         check_group(cluster.bootstrap, number)
-        read_partition(cluster.bootstrap, KEPT, 1)
+        check_reads()
     end = time.monotonic() + (NO_RESERVE_SECONDS if ballast.real and not alone else 0)
     while time.monotonic() < end:
         for node in victims:
             ballast.take_reserve(node)
-        read_partition(cluster.bootstrap, KEPT, 1)
+        check_reads()
     before = load.acknowledged
     for node in victims:
         said = node.log.read_text(errors="replace")

@@ -26,17 +26,20 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
+from kafka.errors import ReassignmentInProgressError
 
 from broker.metadata.operations import UnregisterBroker
 from broker.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
-from tests.integration.support import QUIET
+from tests.integration.support import ADMIN, QUIET
 from tests.integration.test_membership import leader_of_metadata, submit
 from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
 from tests.wire import Wire
 from wal.entry import META_TOPIC
+from wal.filesystem import RealFileSystem
+from wal.segment import read_segment_header
 
 NODES = 4
 TOPICS = ("moved", "remade", "both")
@@ -69,10 +72,20 @@ def is_moving(node: NodeProcess) -> bool:
 
 
 def left_over(node: NodeProcess, partitions: list[dict[str, Any]]) -> list[Path]:
-    """Segments of partitions that the metadata does not assign to this node."""
+    """Files of partitions that the metadata does not assign to this node, and segments of an earlier topic of the same name."""
     assigned = {(one["topic"], one["partition"]) for one in partitions if node.node in one["replicas"] or one["topic"] == META_TOPIC}
-    segments = (node.directory / "data" / "wal").glob("*/wal_*.log")
-    return [path for path in segments if (path.parent.name, int(path.name.split("_")[1])) not in assigned]
+    ids = identities_of(node)[1]
+
+    def is_left_over(path: Path) -> bool:
+        topic, partition = path.parent.name, int(path.stem.split("_")[1])
+        if (topic, partition) not in assigned:
+            return True
+        with contextlib.suppress(FileNotFoundError):  # deleted by retention meanwhile
+            header = read_segment_header(RealFileSystem(), str(path))
+            return header is not None and topic != META_TOPIC and header.topic_id != ids[topic]
+        return False
+
+    return list(filter(is_left_over, (node.directory / "data" / "wal").glob("*/*")))
 
 
 class Ledger:
@@ -142,7 +155,7 @@ class Rounds:
 
     def renew_admin(self) -> None:
         """An idle librdkafka client keeps waiting for the broker that it knows as the controller, also if that was removed."""
-        self.admin = AdminClient({"bootstrap.servers": self.cluster.bootstrap, **QUIET})
+        self.admin = AdminClient({"bootstrap.servers": self.cluster.bootstrap, **ADMIN})
 
     def create(self, topic: str) -> None:
         self.admin.create_topics([NewTopic(topic, PARTITIONS, 3)])[topic].result(30)
@@ -174,7 +187,9 @@ class Rounds:
         client = KafkaAdminClient(bootstrap_servers=self.cluster.bootstrap.split(","))
         try:
             wanted = {TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)}
-            errors = client.alter_partition_reassignments(wanted)
+            end = time.monotonic() + SETTLE_S
+            while ReassignmentInProgressError in (errors := client.alter_partition_reassignments(wanted)).values() and time.monotonic() < end:
+                time.sleep(0.2)  # a broker has not yet confirmed that its former replica is deleted
         finally:
             client.close()
         assert errors == dict.fromkeys(wanted), f"the move to {target} was refused: {errors}"

@@ -20,6 +20,7 @@ from tests.chaos.compacted import Update, check_compacted
 from tests.chaos.history import History, Outcome, Send, check
 from tests.chaos.replicas import differences
 from tests.chaos.run import CLIENT
+from tests.integration.support import ADMIN
 from tests.processes import ProcessCluster, wait_until
 
 KEPT, DELETED, COMPACTED = "kept", "deleted", "compacted"
@@ -77,7 +78,7 @@ class Load:
         self._threads = [threading.Thread(target=work, daemon=True) for work in (self._produce, self._consume)]
 
     def start(self) -> None:
-        admin = AdminClient({"bootstrap.servers": self.bootstrap, **CLIENT})
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **ADMIN})
         topics = [NewTopic(topic, PARTITIONS, 3, config={name: str(value) for name, value in config.items()}) for topic, config in TOPICS.items()]
         for created in admin.create_topics(topics).values():
             created.result(30)

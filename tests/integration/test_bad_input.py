@@ -106,12 +106,13 @@ def test_a_replica_with_a_damaged_segment_does_not_serve_it(tmp_path: Path) -> N
         segment.write_bytes(content)
         leader.start()
         leader.wait_ready()
-        end = time.monotonic() + 15
-        while "chronik_quarantined_replicas 1.0" not in leader.get("/metrics")[1] and time.monotonic() < end:
+        end = time.monotonic() + 60
+        while "damage-0 is quarantined" not in leader.log.read_text():  # metrics show it only until the repair begins
+            assert time.monotonic() < end, leader.log_tail()
             assert consume(cluster, topic, len(values)) == values
-        assert "chronik_quarantined_replicas 1.0" in leader.get("/metrics")[1], leader.log_tail()
         assert consume(cluster, topic, len(values)) == values
         assert produce(producer_of(cluster), topic, [b"more"]) == [len(values)]
-        assert cluster.partition_leader(topic) != leader.node
+        others = [node for node in cluster.nodes.values() if node is not leader]
+        assert sum(node.log.read_text().count("damage-0: Became leader") for node in others) >= 2, "after the stop, and after the quarantine"
         assert any("damage-0" in line and segment.stem in line for line in leader.log.read_text().splitlines()), leader.log_tail()
         assert cluster.surprises() == []

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.integration.support import QUIET, lead_again, produce, producer_of, wait_known
+from tests.integration.support import ADMIN, QUIET, lead_again, produce, producer_of, wait_known
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -20,7 +20,7 @@ TOPIC = "short"
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
     with ProcessCluster(tmp_path, 3, {"CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "500"}) as running:
-        admin = AdminClient({"bootstrap.servers": running.bootstrap, **QUIET})
+        admin = AdminClient({"bootstrap.servers": running.bootstrap, **ADMIN})
         config = {"segment.bytes": str(MIB), "retention.bytes": str(2 * MIB)}
         admin.create_topics([NewTopic(TOPIC, 1, replica_assignment=[[3, 1, 2]], config=config)])[TOPIC].result(30)
         wait_known(running, TOPIC)

@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.integration.support import QUIET, consume, disk_bytes, produce, producer_of, wait_known
+from tests.integration.support import ADMIN, QUIET, consume, disk_bytes, produce, producer_of, wait_known
 from tests.processes import ProcessCluster, wait_until
 
 MIB = 1 << 20
@@ -34,7 +34,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ProcessC
 
 
 def create(cluster: ProcessCluster, topic: str, **config: str | int) -> None:
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
     settings = {name.replace("_", "."): str(value) for name, value in config.items()}
     admin.create_topics([NewTopic(topic, 1, len(cluster.nodes), config=settings)])[topic].result(30)
     wait_known(cluster, topic)

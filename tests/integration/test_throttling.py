@@ -18,7 +18,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from kafka import KafkaAdminClient
 from kafka import TopicPartition as Place
 
-from tests.integration.support import QUIET, BackgroundProducer, consume, disk_bytes, produce, producer_of, wait_known
+from tests.integration.support import ADMIN, QUIET, BackgroundProducer, consume, disk_bytes, produce, producer_of, wait_known
 from tests.processes import ProcessCluster, wait_until
 
 MIB = 1 << 20
@@ -35,7 +35,7 @@ def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
 
 
 def configure(cluster: ProcessCluster, kind: ResourceType, names: list[str], **settings: str) -> None:
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
     for name in names:
         resource = ConfigResource(kind, name)
         for setting, value in settings.items():
@@ -70,7 +70,7 @@ def check_rate(cluster: ProcessCluster, rate: int, size: int) -> None:
 @pytest.mark.timeout(900)
 def test_a_new_replica_of_a_large_partition(cluster: ProcessCluster) -> None:
     admin: Any = KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(","))
-    topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
     topics.create_topics([NewTopic(TOPIC, 2, replica_assignment=[[1, 2, 3], [2, 3, 1]])])[TOPIC].result(30)
     wait_known(cluster, TOPIC)
     producer = producer_of(cluster)
@@ -102,7 +102,7 @@ def test_a_new_replica_of_a_large_partition(cluster: ProcessCluster) -> None:
 def test_a_copy_continues_after_kills_of_both_sides(cluster: ProcessCluster) -> None:
     """The partition has one replica, so that a very large one fits on the disk. At the end only the copy is left, and every record is read."""
     size = max(SIZE_MIB, 128) * MIB
-    topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
+    topics = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
     throttled = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
     small = {"segment.bytes": str(size // 16)}  # the missing bytes within one segment are only estimated
     topics.create_topics([NewTopic(TOPIC, 2, replica_assignment=[[3], [3]], config=throttled | small)])[TOPIC].result(30)

@@ -21,7 +21,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import chronik
 from benchmarks.ports import free_base
-from tests.integration.support import QUIET
+from tests.integration.support import ADMIN, QUIET
 from tests.processes import ROOT, wait_until
 
 WORKERS = 3
@@ -107,7 +107,7 @@ class Load:
 
     def __init__(self, machine: Machine, topic: str) -> None:
         bootstrap = f"127.0.0.1:{machine.kafka}"
-        admin = AdminClient({"bootstrap.servers": bootstrap, **QUIET})
+        admin = AdminClient({"bootstrap.servers": bootstrap, **ADMIN})
         admin.create_topics([NewTopic(topic, 1, 3)])[topic].result(30)
         self._topic = topic
         self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "linger.ms": 0, "retry.backoff.ms": 20, **QUIET})

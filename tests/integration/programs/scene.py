@@ -21,6 +21,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from broker.coordinator.runtime.partitioning import partition_for
 from tests.integration.programs.clients import FencedError, Library, Reader, Reading
 from tests.integration.programs.journal import Journal
+from tests.integration.support import ADMIN
 from tests.processes import ProcessCluster, wait_until
 
 COORDINATORS = 4
@@ -73,7 +74,7 @@ class Scene:
         """The coordinator's view of the scene's groups, to find out why a program failed."""
         if not self.ids:
             return ""
-        admin = AdminClient({"bootstrap.servers": self.bootstrap, **QUIET})
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **ADMIN})
         lines = []
         for name, future in admin.describe_consumer_groups(self.ids, request_timeout=10).items():
             try:
@@ -87,7 +88,7 @@ class Scene:
 
     def topic(self, what: str, partitions: int) -> str:
         name = f"{self.name}-{what}"
-        admin = AdminClient({"bootstrap.servers": self.bootstrap, **QUIET})
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **ADMIN})
         admin.create_topics([NewTopic(name, partitions, 3, config={"retention.ms": "-1"})])[name].result(30)
         return name
 

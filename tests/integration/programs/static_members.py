@@ -6,7 +6,8 @@ from confluent_kafka.admin import AdminClient
 
 from tests.integration.programs.clients import Reading
 from tests.integration.programs.journal import Journal
-from tests.integration.programs.scene import QUIET, Feed, Members, Scene, committed_of
+from tests.integration.programs.scene import Feed, Members, Scene, committed_of
+from tests.integration.support import ADMIN
 
 PARTITIONS = 4
 
@@ -51,6 +52,6 @@ def static_members(scene: Scene) -> None:
 
 
 def instances(scene: Scene, group: str) -> list[str]:
-    admin = AdminClient({"bootstrap.servers": scene.bootstrap, **QUIET})
+    admin = AdminClient({"bootstrap.servers": scene.bootstrap, **ADMIN})
     described = admin.describe_consumer_groups([group], request_timeout=10)[group].result()
     return sorted(str(one.group_instance_id) for one in described.members)
