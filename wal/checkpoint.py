@@ -16,7 +16,7 @@ from crc32c import crc32c
 
 from wal.api import StartState
 from wal.catalog import CatalogId, Span, read_catalog
-from wal.entry import GroupId, group_id
+from wal.entry import group_id
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, parent, read_file, write_durably
 from wal.segment_list import ROW
@@ -95,7 +95,7 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
     """State after flush `flush_number`. Recovery replays journal generations ≥ `replay_generation`.
 
     `flush_generation`: the generation of that flush. `generation`: the highest one used so far; it is never reused. `version`: format version.
-    `lost`: see `wal.api.WalStore.lost`.
+    `lost`: see `wal.api.WalStore.lost`. `deleted`: ids of groups whose deletion the previous checkpoint may lack.
     """
 
     sequence: int
@@ -108,6 +108,7 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
     version: int = 1
     lost: str = ""
     catalog: CatalogId | None = None
+    deleted: list[bytes] = []
 
 
 def segment_records(rows: bytes) -> list[SegmentRecord]:
@@ -157,13 +158,16 @@ def checkpoint_sequence(name: str) -> int | None:
     return int(tail) if head == "checkpoint" and tail.isdecimal() else None
 
 
+def _sequences(fs: FileSystem, directory: str) -> list[int]:
+    """Of the checkpoints on disk, newest first."""
+    return sorted((found for name in fs.list(directory) if (found := checkpoint_sequence(name)) is not None), reverse=True)
+
+
 def write_checkpoint(fs: FileSystem, directory: str, checkpoint: Checkpoint) -> None:
-    """Make `checkpoint` durable, then remove all but the newest two."""
+    """Make `checkpoint` durable, then remove all but the newest two. Failed attempts leave gaps between the sequences."""
     write_durably(fs, f"{directory}/{checkpoint_name(checkpoint.sequence)}", pack_checkpoint(checkpoint))
-    for name in fs.list(directory):
-        sequence = checkpoint_sequence(name)
-        if sequence is not None and sequence < checkpoint.sequence - 1:
-            fs.remove(f"{directory}/{name}")
+    for sequence in _sequences(fs, directory)[2:]:
+        fs.remove(f"{directory}/{checkpoint_name(sequence)}")
 
 
 def read_checkpoint(fs: FileSystem, directory: str, sequence: int) -> Checkpoint:
@@ -188,7 +192,7 @@ class LoadedCheckpoint(msgspec.Struct, frozen=True):
 
 
 def load_checkpoint(fs: FileSystem, directory: str) -> LoadedCheckpoint:
-    sequences = sorted((found for name in fs.list(directory) if (found := checkpoint_sequence(name)) is not None), reverse=True)
+    sequences = _sequences(fs, directory)
     problem = ""
     for sequence in sequences:
         try:
@@ -196,17 +200,6 @@ def load_checkpoint(fs: FileSystem, directory: str) -> LoadedCheckpoint:
         except DamageError as error:
             problem = problem or str(error)
     return LoadedCheckpoint(None, sequences[0] if sequences else 0, problem)
-
-
-def deleted_since_previous(fs: FileSystem, directory: str, checkpoint: Checkpoint) -> list[GroupId]:
-    """Groups that only the checkpoint before `checkpoint` has. None if that one cannot be read, because it is never used then."""
-    path = f"{directory}/{checkpoint_name(checkpoint.sequence - 1)}"
-    try:
-        previous = unpack_checkpoint(read_file(fs, path), path)
-    except (OSError, DamageError):
-        return []
-    kept = {(group.topic_id, group.partition) for group in checkpoint.groups}
-    return [group_id(group.topic_id, group.partition) for group in previous.groups if (group.topic_id, group.partition) not in kept]
 
 
 def raft_file(record: GroupRecord) -> bytes:

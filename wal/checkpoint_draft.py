@@ -229,7 +229,8 @@ class Checkpoints:
                 self.waiting = True
                 return None
             self.sequence += 1
-            self.draft = Draft(head(self.sequence), [*self._deleting, *self._logs.values()], self._capture.states, self.raft_written, at_rest)
+            first = replace(head(self.sequence), deleted=list(self._deleted_since_last()))
+            self.draft = Draft(first, [*self._deleting, *self._logs.values()], self._capture.states, self.raft_written, at_rest)
             self._capture = None
         if not self.draft.step(self._step):
             return None
@@ -256,8 +257,11 @@ class Checkpoints:
             self.wanted = True
 
     def written(self, checkpoint: Checkpoint) -> None:
-        self.deleted = {group: number for group, number in self.deleted.items() if number > self._flush_number}
+        self.deleted = self._deleted_since_last()  # the others are in both checkpoints now
         self._flush_number = checkpoint.flush_number
+
+    def _deleted_since_last(self) -> dict[GroupId, int]:
+        return {group: number for group, number in self.deleted.items() if number > self._flush_number}
 
     def failed(self) -> None:
         self.wanted = True

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-from wal.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, deleted_since_previous, load_checkpoint, write_checkpoint
+from wal.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, load_checkpoint, write_checkpoint
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, Lock, check_space, read_file
 from wal.journal import JournalFile, journal_number
@@ -81,7 +81,6 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
     scan = scan_journal(scanned, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation)
     replay = Replay(checkpoint)
     replay.run(scan)
-    replay.deleted += deleted_since_previous(fs, directory, checkpoint)
     for group in replay.groups.values():
         _check_segments(fs, directory, group)
     if not replay.lost and not loaded.problem:

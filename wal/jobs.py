@@ -269,8 +269,9 @@ class RemovalJob(BackgroundJob):
         for removal in removals:
             for number in numbers.get(removal.partition, []) if removal.whole else removal.numbers:
                 self._move_segment(removal, number, f"{directory}/{segment_name(removal.partition, number)}")
-            if removal.whole and fs.exists(copy := f"{directory}/raft_{removal.partition}"):
-                fs.remove(copy)
+            for ending in ("", ".new") if removal.whole else ():
+                if fs.exists(copy := f"{directory}/raft_{removal.partition}{ending}"):
+                    fs.remove(copy)
         if len(self.moved) > moved_before:
             fs.sync_directory(directory)
             fs.sync_directory(f"{self.root}/trash")

@@ -355,7 +355,7 @@ def group_from_record(record: GroupRecord, version: int) -> RecoveredGroup:
 
 
 class Replay:
-    """Applies the journal to the groups of a checkpoint. Use: `run`, then `groups`, `removals` and `deleted` (since the checkpoint).
+    """Applies the journal to the groups of a checkpoint. Use: `run`, then `groups`, `removals` and `deleted` (since the one before it).
 
     `lost`: why a flush with frames of any group, also ones that were created in it, is missing; "" when none is.
     """
@@ -370,7 +370,7 @@ class Replay:
             group = group_from_record(record, checkpoint.version)
             self.groups[group.group_id] = group
         self.removals: list[Removal] = list(checkpoint.removals)
-        self.deleted: list[GroupId] = []
+        self.deleted: list[GroupId] = list(checkpoint.deleted)
 
     def run(self, scan: JournalScan) -> None:
         gaps = list(scan.gaps)

@@ -31,7 +31,7 @@ from kafka import TopicPartition as Place
 from kafka.errors import ReassignmentInProgressError
 
 from broker.settings import TOPIC_SETTINGS, SettingType
-from tests.integration.support import ADMIN, BackgroundProducer, run_program, wait_known
+from tests.integration.support import BackgroundProducer, run_program, wait_known
 from tests.processes import ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -47,7 +47,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
 
 @pytest.fixture(scope="module")
 def admin(cluster: ProcessCluster) -> AdminClient:
-    return AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
+    return AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
 
 
 @pytest.fixture(scope="module")

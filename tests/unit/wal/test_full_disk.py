@@ -226,3 +226,26 @@ def test_a_deletion_ends_on_a_disk_without_room_for_another_journal_file() -> No
     disk.store.delete_group(small)
     disk.work(50)
     assert disk.store.disk_full and not disk.store.is_removing(small)
+
+
+def test_two_checkpoints_are_kept_after_failed_attempts() -> None:
+    """Only one was left, so that a flipped bit kept the node from starting."""
+    disk = Disk(600 << 10)
+    disk.work()
+    disk.store._checkpoints.wanted = True
+    for free_bytes in (0, 600 << 10):
+        disk.fs.faults.free_bytes = free_bytes
+        disk.work()
+    older, newer = sorted(int(path.rpartition("_")[2]) for path in disk.fs.paths() if "/checkpoint_" in path)
+    assert newer > older + 1
+
+
+def test_a_deletion_removes_a_half_written_copy_of_the_hard_state() -> None:
+    disk = Disk(600 << 10)
+    disk.work()
+    directory = f"/d/wal/{disk.log.topic}"
+    disk.fs.mkdir(directory)
+    disk.fs.open(f"{directory}/raft_{disk.log.partition}.new", write=True, create=True).close()
+    disk.store.delete_group(disk.log.group_id)
+    disk.work()
+    assert not disk.fs.exists(directory)
