@@ -18,6 +18,8 @@ MMAP_THRESHOLD_BYTES = 32 * MIB
 TRIM_THRESHOLD_BYTES = 256 * MIB
 TOP_PAD_BYTES = 16 * MIB
 ARENAS_MAX = 2
+SMALL_BUDGET_BYTES = 1024 * MIB
+"""Below it there is one arena. A second one keeps up to 64 MiB at its end, which `malloc_trim` does not return."""
 
 CHECK_INTERVAL_S = 30.0
 CHECKS = 4
@@ -25,11 +27,11 @@ CHECKS = 4
 SURPLUS_BYTES = 64 * MIB
 """Less than this is not worth the pause: malloc is locked for some 10 ms while it returns memory."""
 
-CEILING_ABOVE_BUDGET_BYTES = 64 * MIB
+CEILING_ABOVE_BUDGET_BYTES = 48 * MIB
 """Of the 100 MiB that a node may take beyond its budget. The rest is for growth between two checks."""
 REGROWTH_BYTES = 8 * MIB
 GROWTH_BYTES_PER_S = 1024 * MIB
-CEILING_INTERVAL_S_MIN = 0.02
+CEILING_INTERVAL_S_MIN = 0.01
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8
 
@@ -47,7 +49,7 @@ def tune(env: Mapping[str, str], budget_bytes: int) -> bool:
         (_M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES),
         (_M_TRIM_THRESHOLD, min(budget_bytes // 4, TRIM_THRESHOLD_BYTES)),
         (_M_TOP_PAD, TOP_PAD_BYTES),
-        (_M_ARENA_MAX, ARENAS_MAX),
+        (_M_ARENA_MAX, ARENAS_MAX if budget_bytes >= SMALL_BUDGET_BYTES else 1),
     )
     results = [mallopt(option, value) == 1 for option, value in wanted]  # a list: set all options even if one is refused
     return all(results)

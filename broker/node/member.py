@@ -23,7 +23,6 @@ from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
 from broker.records.expansion import ExpansionLimit
-from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from broker.replicas.agreement import METHOD_COMPACTED, Agreement
 from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
@@ -89,7 +88,7 @@ class Member:
             observe=self.coordination.observe,
             verify=self.transactions.service.verifier.verify,
             run_on_thread=base.disk.submit_records,
-            expansion=ExpansionLimit(base.memory.part(DEFAULT_MAX_DECOMPRESSED_BYTES)),
+            expansion=ExpansionLimit(base.memory),
             overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
             check_retention=self.retention.check_soon,
             journal_full=lambda: store.disk_full and store.memory_is_short(),

@@ -3,33 +3,38 @@
 from __future__ import annotations
 
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.records.compression import TooLargeError, decompress
 from wal.entry import Buffer
 
 FREE_FACTOR = 100
 BYTES_PER_MS = 64 * 1024
 SAVED_BYTES_MAX = 256 * 1024 * 1024
+SHORT_SHARE = 32
+"""While memory is short, a decompressed batch may take 1/32 of the budget."""
 
 
 class ExpansionLimit:
     """A token bucket for what batches grow beyond FREE_FACTOR times their size. One per node; compressed batches come from one thread only."""
 
-    def __init__(self, batch_bytes_max: int = SAVED_BYTES_MAX) -> None:
-        """`batch_bytes_max`: memory that the node has for one decompressed batch."""
-        self._batch_bytes_max = batch_bytes_max
+    def __init__(self, budget: MemoryBudget | None = None) -> None:
+        """`budget` limits the size of a decompressed batch. It is only read."""
+        self._budget = budget or MemoryBudget(UNBOUNDED_BYTES)
         self._saved_bytes = SAVED_BYTES_MAX
         self._filled_ms = 0
 
     def decompress(self, arrived_ms: int, codec: int, data: Buffer, max_bytes: int) -> Buffer:
-        """Like `compression.decompress`. Raises a KafkaError that clients retry if the bucket has too little."""
+        """Like `compression.decompress`. Raises a KafkaError that clients retry if the bucket has too little, or memory is short."""
         if not codec:
             return decompress(codec, data, max_bytes)
         if arrived_ms > self._filled_ms:
             self._saved_bytes = min(self._saved_bytes + (arrived_ms - self._filled_ms) * BYTES_PER_MS, SAVED_BYTES_MAX)
             self._filled_ms = arrived_ms
-        max_bytes = min(max_bytes, self._batch_bytes_max)
+        max_bytes = self._budget.part(max_bytes)
         free = FREE_FACTOR * len(data)
         used = max_bytes if self._saved_bytes > 0 else min(free, max_bytes)
+        if self._budget.short:
+            used = min(used, self._budget.limit_bytes // SHORT_SHARE)
         try:
             plain = decompress(codec, data, used)
             used = len(plain)

@@ -187,7 +187,7 @@ class Rounds:
         client = KafkaAdminClient(bootstrap_servers=self.cluster.bootstrap.split(","))
         try:
             wanted = {TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)}
-            end = time.monotonic() + SETTLE_S
+            end = time.monotonic() + 15
             while ReassignmentInProgressError in (errors := client.alter_partition_reassignments(wanted)).values() and time.monotonic() < end:
                 time.sleep(0.2)  # a broker has not yet confirmed that its former replica is deleted
         finally:

@@ -114,7 +114,7 @@ class Honest:
 
     def _consume(self) -> None:
         settings = {"group.id": HONEST, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 500, "session.timeout.ms": 45_000}
-        consumer = Consumer(self._settings(**settings))
+        consumer = Consumer(self._settings(**settings, on_commit=self._on_commit))
 
         def assigned(_consumer: Consumer, _partitions: list[TopicPartition]) -> None:
             self.assigned += 1
@@ -131,6 +131,10 @@ class Honest:
                     self.consumed += 1
                     self._histories[message.partition()].polls["group"].append([(message.offset(), message.value())])
         consumer.close()
+
+    def _on_commit(self, error: KafkaError | None, _partitions: list[TopicPartition]) -> None:
+        if error is not None and error.code() != KafkaError._NO_OFFSET:
+            self._errors.append(f"an honest commit has failed: {error}")
 
     def _read(self, partition: int, count: int) -> list[tuple[int, bytes]]:
         """The first `count` records of a partition, read by a new consumer."""

@@ -37,6 +37,7 @@ BUDGET_BYTES = BUDGET_BYTES_MIN
 OWN_BYTES = 100 * MIB
 """Memory that a node may use beyond its budget."""
 GROWTH_BYTES_MAX = 228 * MIB
+"""During the generated requests. The huge ones are meant to fill the budget."""
 WORK_MS_MAX = 250
 """Longest allowed pause of the event loop: five times the value in docs/limits.md, because machines differ."""
 REQUEST_MS_MAX = 50
@@ -113,6 +114,10 @@ class Watch:
         self._memory = {node.node: resident_bytes(node) for node in self._nodes}
         self._terms = {node.node: terms(node) for node in self._nodes}
 
+    def growth(self) -> list[str]:
+        grown = {node.node: resident_bytes(node, "VmHWM") - self._memory[node.node] for node in self._nodes if node.running}
+        return [f"node {node} grew by {size // MIB} MiB" for node, size in grown.items() if size > GROWTH_BYTES_MAX]
+
     def findings(self, attack: Attack) -> list[str]:
         found = []
         for node in self._nodes:
@@ -121,10 +126,10 @@ class Watch:
                 continue
             peak = resident_bytes(node, "VmHWM")
             print(f"  node {node.node}: memory {self._memory[node.node] // MIB} MiB before, {peak // MIB} MiB at most")
-            if peak > min(BUDGET_BYTES + OWN_BYTES, self._memory[node.node] + GROWTH_BYTES_MAX):
+            if peak > BUDGET_BYTES + OWN_BYTES:
                 found.append(f"node {node.node} took {peak // MIB} MiB")
             found += [f"node {node.node}: {line}" for line in self._lines(node, attack)]
-            found += [f"node {node.node}: {name} has a new term, {term}" for name, term in terms(node).items() - self._terms[node.node].items()]
+            found += [f"node {node.node}: {name} has left term {term}" for name, term in self._terms[node.node].items() - terms(node).items()]
         return found
 
     def _lines(self, node: NodeProcess, attack: Attack) -> Iterator[str]:
@@ -206,6 +211,7 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
         attack = process.submit(_run, attack, plan).result()
         end = time.monotonic()
         shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
+        found = watch.growth()
         if all(node.running for node in nodes):
             failure = process.submit(attack_heavily, nodes[0].node, nodes[0].kafka, plan.wave_seconds).exception()
     honest.stop()
@@ -219,7 +225,7 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
     print(f"  honest p99: {1000 * before_s:.1f} ms before, {1000 * meanwhile_s:.1f} ms meanwhile")
     print(f"  honest p99 beside huge requests: {1000 * honest.p99(end, time.monotonic()):.1f} ms")
     print(f"  a new honest client waited for {honest.slowest_start_s:.1f} s at most")
-    found = [*watch.findings(attack), *honest.findings()]
+    found += [*watch.findings(attack), *honest.findings()]
     if failure is not None:
         found.append(f"the huge requests were broken off: {failure!r}")
     if attack.sent < plan.requests and end - start < plan.seconds:
@@ -244,7 +250,7 @@ def replay(cluster: ProcessCluster, seed: int, number: int) -> list[str]:
     watch = Watch(cluster)
     asyncio.run(attack.one(Session(seed, number, attack.ids)))
     time.sleep(1)
-    return watch.findings(attack)
+    return watch.growth() + watch.findings(attack)
 
 
 def _stop(*_: object) -> None:

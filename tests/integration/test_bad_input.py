@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import struct
 import time
@@ -112,7 +113,9 @@ def test_a_replica_with_a_damaged_segment_does_not_serve_it(tmp_path: Path) -> N
             assert consume(cluster, topic, len(values)) == values
         assert consume(cluster, topic, len(values)) == values
         assert produce(producer_of(cluster), topic, [b"more"]) == [len(values)]
-        others = [node for node in cluster.nodes.values() if node is not leader]
-        assert sum(node.log.read_text().count("damage-0: Became leader") for node in others) >= 2, "after the stop, and after the quarantine"
+        led = re.compile(r"damage-0: Became leader for term (\d+)").findall
+        before = leader.log.read_text().partition("damage-0 is quarantined")[0]
+        others = "".join(node.log.read_text() for node in cluster.nodes.values() if node is not leader)
+        assert max(map(int, led(others))) > max(map(int, led(before))), "another node has taken over"
         assert any("damage-0" in line and segment.stem in line for line in leader.log.read_text().splitlines()), leader.log_tail()
         assert cluster.surprises() == []

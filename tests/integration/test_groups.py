@@ -207,9 +207,11 @@ def test_the_coordinator_is_killed(cluster: ProcessCluster, admin: AdminClient, 
     members.wait_balanced(2, 2, 2)
     members.wait_seen(RECORDS)
     victim = cluster.nodes[coordinator(cluster, "killed")]
+    before = committed(cluster, "killed", topic)
     victim.kill()
     try:
         produce(cluster, topic, range(RECORDS, 2 * RECORDS))
+        assert all(offset >= before[partition] for partition, offset in committed(cluster, "killed", topic).items())
         members.wait_seen(2 * RECORDS)
         members.wait_balanced(2, 2, 2)
     finally:
@@ -217,8 +219,10 @@ def test_the_coordinator_is_killed(cluster: ProcessCluster, admin: AdminClient, 
         cluster.wait_ready()
     members.start(4)
     members.wait_balanced(1, 1, 2, 2)
+    produce(cluster, topic, range(2 * RECORDS, 3 * RECORDS))  # asynchronous commits may have failed; a new owner commits only what it has read
+    members.wait_seen(3 * RECORDS)
     members.stop()
-    assert committed(cluster, "killed", topic) == dict.fromkeys(range(PARTITIONS), 2 * RECORDS // PARTITIONS)
+    assert committed(cluster, "killed", topic) == dict.fromkeys(range(PARTITIONS), 3 * RECORDS // PARTITIONS)
 
 
 def test_no_commit_is_lost_and_none_goes_back(cluster: ProcessCluster, admin: AdminClient, topic: str) -> None:

@@ -8,6 +8,7 @@ import pytest
 import zstandard
 
 from broker.errors import KafkaError
+from broker.memory import MemoryBudget
 from broker.records import expansion
 from broker.records.batch import check_batches
 from broker.records.builder import build_batch, recompress
@@ -49,7 +50,17 @@ def test_a_batch_has_few_streams(codec: Codec) -> None:
 
 def test_a_small_node_decompresses_only_small_batches() -> None:
     with pytest.raises(TooLargeError):
-        expansion.ExpansionLimit(MIB).decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB + 1)), 64 * MIB)
+        expansion.ExpansionLimit(MemoryBudget(8 * MIB)).decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB + 1)), 64 * MIB)
+
+
+def test_large_batches_are_retried_while_memory_is_short() -> None:
+    budget = MemoryBudget(32 * MIB)
+    limit, large = expansion.ExpansionLimit(budget), compress(Codec.GZIP, bytes(2 * MIB))
+    assert len(limit.decompress(0, Codec.GZIP, large, 64 * MIB)) == 2 * MIB
+    budget.account("clients").set(30 * MIB)
+    assert len(limit.decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB)), 64 * MIB)) == MIB
+    with pytest.raises(KafkaError, match="nothing was appended"):
+        limit.decompress(0, Codec.GZIP, large, 64 * MIB)
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4])
