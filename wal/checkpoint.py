@@ -16,7 +16,7 @@ from crc32c import crc32c
 
 from wal.api import StartState
 from wal.catalog import CatalogId, Span, read_catalog
-from wal.entry import group_id
+from wal.entry import GroupId, group_id
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, parent, read_file, write_durably
 from wal.segment_list import ROW
@@ -108,7 +108,7 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
     version: int = 1
     lost: str = ""
     catalog: CatalogId | None = None
-    deleted: list[bytes] = []
+    deleted: list[GroupId] = []
 
 
 def segment_records(rows: bytes) -> list[SegmentRecord]:

@@ -22,7 +22,7 @@ from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
 from broker.network.limits import OTHER_FRAME_BYTES_MAX, SMALL_RESPONSE_BYTES, ConnectionLimits, describe_bad_size
-from broker.network.partial_frame import USUAL_BYTES_MAX, PartialFrame
+from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.request import STEADY_KEYS, Request
 from broker.network.stats import NetworkStats
@@ -53,10 +53,10 @@ class Listener(Protocol):
     memory: MemoryAccount
     dispatch: Callable[[Connection, Buffer], None]
     call_soon: Callable[[Callable[[], None]], Any]
+    receive_view: memoryview  # shared; holds data only during one `buffer_updated` call
 
     @property
-    def receive_view(self) -> memoryview:
-        """Shared receive buffer. Holds data only during one `buffer_updated` call."""
+    def encrypted(self) -> bool: ...
 
     @property
     def share_bytes(self) -> int:
@@ -137,10 +137,9 @@ class Connection(asyncio.BufferedProtocol):
         self._head = b""
         self._largest_frame = 0
         self._waiting: deque[tuple[Buffer, int]] = deque()
-        self.waiting_bytes = 0
+        self.waiting_bytes = self.held_bytes = 0
         self._out: list[Buffer] = []
         self._out_bytes = self._unsent_bytes = self._unsplit_ns = self._passed_bytes = self._received_bytes = 0
-        self.held_bytes = 0
         self._turn_scheduled = False
         self._dispatching = False
         self._reading = True
@@ -285,11 +284,11 @@ class Connection(asyncio.BufferedProtocol):
         self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
 
     def _grow_frame(self, frame: PartialFrame) -> None:
-        """Accept more data of a frame. Reading pauses until there is room in the memory budget, and for a large one until its turn."""
+        """Accept more data of a frame. Reading pauses until there is room in the memory budget, and until the connection's turn."""
         if not frame.has_room(self._listener.budget):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
-        if frame.length > USUAL_BYTES_MAX:
+        if frame.is_huge() or not self._listener.encrypted:  # TLS drops what it has buffered if the client closes during a pause
             if self.steady.turns.full:
                 self._end_turn(self.steady)
                 return
@@ -390,6 +389,8 @@ class Connection(asyncio.BufferedProtocol):
                     return
             if self._out_bytes >= self._listener.limits.write_high_water_bytes:
                 self._flush()  # now, so that a client that does not read is blocked before its next request
+        if request.parts_size >= self._listener.limits.write_high_water_bytes:
+            self.update_memory()  # now, or other fetches of this turn would take the same memory
         blocked = self.blocked
         if blocked:
             limits = self._listener.limits

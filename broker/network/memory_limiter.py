@@ -18,6 +18,8 @@ from raft.api import Clock
 log = logging.getLogger("chronik_server")
 
 TICK_MS = 1_000
+RESUME_MS = 20
+"""Interval in which incomplete requests look for room. They may keep the budget short themselves, so that no change wakes them."""
 GRACE_TICKS = 3
 SLOWEST_SHARE = 32
 """A client that reads or sends less than 1/32 of the held bytes per tick counts as stuck."""
@@ -28,16 +30,17 @@ MIB = 1024 * 1024
 
 
 class MemoryLimiter:
-    """Use: call `changed` when the budget becomes short or recovers. Invariant: one timer is set while `_watching`, else none."""
+    """Use: call `changed` when the budget becomes short or recovers. Invariant: one timer is set while `_watching`, one while `_resuming`."""
 
-    __slots__ = ("_budget", "_clock", "_connections", "_moved", "_ticks", "_watching")
+    __slots__ = ("_budget", "_clock", "_connections", "_moved", "_resuming", "_ticks", "_used_bytes", "_watching")
 
     def __init__(self, budget: MemoryBudget, connections: set[Connection], clock: Clock) -> None:
         self._budget = budget
         self._connections = connections
         self._clock = clock
-        self._watching = False
+        self._watching = self._resuming = False
         self._ticks = 0
+        self._used_bytes = 0  # when incomplete requests last looked for room
         self._moved: dict[Connection, tuple[int, int, bool]] = {}  # at the last tick: position, ticks without progress, `queued`
 
     @property
@@ -47,6 +50,9 @@ class MemoryLimiter:
 
     def changed(self, short: bool) -> None:
         """The budget became short or recovered."""
+        if short and not self._resuming:
+            self._resuming = True
+            self._clock.call_later(RESUME_MS, self._resume_frames)
         if short and not self._watching:
             self._watching = True
             self._ticks = 0
@@ -57,6 +63,15 @@ class MemoryLimiter:
     def _update_connections(self) -> None:
         for connection in list(self._connections):
             connection.update_memory()
+
+    def _resume_frames(self) -> None:
+        self._resuming = self._budget.short
+        if self._resuming:
+            self._clock.call_later(RESUME_MS, self._resume_frames)
+        if self._budget.used_bytes != self._used_bytes:
+            self._used_bytes = self._budget.used_bytes
+            for connection in [one for one in self._connections if one.blocked & blocked_by.MEMORY and one.partial_frame_bytes]:
+                connection.update_memory()
 
     def _tick(self) -> None:
         budget = self._budget

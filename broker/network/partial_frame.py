@@ -11,9 +11,10 @@ import mmap
 from broker.memory import MemoryBudget
 
 USUAL_BYTES_MAX = 1088 * 1024
-"""With their default settings, clients send no larger requests. Larger ones wait for their turn before each step."""
+"""With their default settings, clients send no larger requests."""
 _AT_ONCE_BYTES_MAX = 4 * 1024 * 1024
-_ROOM_FACTOR = 16
+_KEPT_SHARE = 12
+"""No frame grows into the last twelfth of the budget. It is for small requests and responses, which never wait."""
 _FIRST_BYTES = 16 * 1024
 _STEP_BYTES = 1024 * 1024
 _MAPPING = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
@@ -36,11 +37,15 @@ class PartialFrame:
         """Memory that `grow` will take."""
         return min(self.length - self.filled, _STEP_BYTES)
 
+    def is_huge(self) -> bool:
+        """Whether more than a usual request is still to come."""
+        return self.length - self.filled > USUAL_BYTES_MAX
+
     def has_room(self, budget: MemoryBudget) -> bool:
-        """Whether the frame may grow. While memory is short, all of its rest must fit, and leave room for smaller requests and for fetches."""
-        if not budget.short:
-            return self.step_bytes() <= budget.free_bytes
-        return self.length - self.filled + budget.part(_ROOM_FACTOR * self.length) <= budget.free_bytes
+        """Whether the frame may grow. While memory is short, all the rest of a huge one must fit, and leave an eighth to others."""
+        if not (budget.short and self.is_huge()):
+            return self.step_bytes() + budget.limit_bytes // _KEPT_SHARE <= budget.free_bytes
+        return self.length - self.filled + budget.part(budget.limit_bytes) <= budget.free_bytes
 
     def grow(self) -> None:
         """Accept the next step of data. Raises OSError when there is no memory.

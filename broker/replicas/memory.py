@@ -9,7 +9,7 @@ from wal.api import WalStore
 
 PENDING_LIMIT_BYTES = 64 << 20
 INTERVAL_MS = 10
-"""Interval of the checks while producers are paused. There is no event when memory becomes free."""
+"""Interval of the checks while producers are paused, or the log's memory is short. There is no event when memory becomes free."""
 
 
 class MemoryWatch:
@@ -43,7 +43,7 @@ class MemoryWatch:
                 pressure.set(False)
         elif store.memory_bytes > store.memory_limit_bytes or self.pending_bytes > self.pending_bytes_max:
             pressure.set(True)
-        if pressure.paused and not self._waiting:
+        if not self._waiting and (pressure.paused or store.memory_is_short()):
             self._waiting = True
             self._clock.call_later(INTERVAL_MS, self._check_again)
 

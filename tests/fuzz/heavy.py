@@ -21,7 +21,6 @@ LARGE: Final = "large"
 """Topic that gets MEGABYTES of records."""
 RECOMPRESSED: Final = "recompressed"
 MEGABYTES: Final = 50
-CONNECTIONS: Final = 40
 PIECE_BYTES: Final = 1 << 18
 _GZIP: Final = 1
 
@@ -32,6 +31,7 @@ class Wave(NamedTuple):
     name: str
     frame: bytes
     pause_s: float = 0.0
+    connections: int = 40
 
 
 def _batch(size_bytes: int, codec: int = 0) -> bytes:
@@ -55,6 +55,7 @@ def waves(large: int, recompressed: int) -> Iterator[Wave]:
     for megabytes in (MEGABYTES, 7):  # forty of the first kind do not fit into the budget
         padded = _produce(large, {LARGE: _batch(10), "unknown": bytes(megabytes << 20)})
         yield Wave(f"a small batch in a request of {megabytes} MB", Typed(padded, 7).frame(1))
+    yield Wave("requests of 1 MB without their end", Typed(_produce(large, {LARGE: _batch(1_000_000)}), 7).frame(1)[:-1], connections=300)
     yield Wave("a Fetch of 16 MB", _fetch(large, 570_000))
     offsets = ListOffsetsTopic(name=LARGE, partitions=[ListOffsetsPartition(partition_index=large, timestamp=-1)] * 500_000)
     yield Wave("a ListOffsets of 8 MB", Typed(ListOffsetsRequest(replica_id=-1, topics=[offsets]), 5).frame(1))
@@ -87,7 +88,7 @@ async def _send(port: int, wave: Wave, seconds: float) -> Counter[str]:
     outcomes: Counter[str] = Counter()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds), asyncio.TaskGroup() as tasks:
-            for _ in range(CONNECTIONS):
+            for _ in range(wave.connections):
                 tasks.create_task(_repeat(port, wave, outcomes))
     return outcomes
 

@@ -442,3 +442,13 @@ def test_a_client_that_reads_a_large_response_is_not_closed_for_a_smaller_reques
         server.clock.advance(1_000)
         client.transport.unread_bytes -= 3 * MIB
     assert server.budget.short and len(server.requests) == 1 and not client.transport.aborted
+
+
+def test_a_large_response_is_counted_at_once() -> None:
+    """Until the next turn, other fetches took its memory for free."""
+    server = Bounded(64 * MIB)
+    client = server.client()
+    client.feed(client.frame(FETCH, 1, b""))
+    client.transport.unread_bytes = 8 * MIB
+    server.requests[0].reply_parts([bytes(8 * MIB)], 8 * MIB)
+    assert server.budget.used_bytes >= 8 * MIB

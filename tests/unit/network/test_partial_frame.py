@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
+from broker.network.listener import KafkaListener
+from broker.network.memory_limiter import RESUME_MS
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import PRODUCE
 from tests.unit.network.test_memory_limiter import MIB, Bounded, send_while_read
@@ -41,3 +45,44 @@ def test_little_of_huge_requests_is_received_in_one_turn() -> None:
             assert sum(map(receive_zeros, clients)) <= 3 * MIB
             server.listener.steady_turns._serve()
     assert len(server.requests) == 8
+
+
+def test_with_tls_the_end_of_a_huge_request_does_not_wait_for_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With acks=0, the request would be lost if its client closed the connection meanwhile."""
+    monkeypatch.setattr(KafkaListener, "encrypted", True)
+    server = Bounded(4096 * MIB)
+    client, size = server.client(), 2_370_000
+    client.feed(client.frame(PRODUCE, 1, bytes(size))[:100])
+    while receive_zeros(client) and not server.requests:
+        assert size - client.connection.partial_frame_bytes > MIB
+        server.listener.steady_turns._serve()
+    assert server.requests
+
+
+def test_a_usual_request_may_use_the_last_eighth_of_the_budget() -> None:
+    server = Bounded(128 * MIB)
+    server.budget.account("others").set(114 * MIB)
+    client = server.client()
+    send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB)))
+    assert server.requests
+
+
+def test_a_huge_request_continues_soon_after_there_is_room_although_memory_stays_short() -> None:
+    server = Bounded(128 * MIB)
+    others, client = server.budget.account("others"), server.client()
+    others.set(110 * MIB)
+    send_while_read(client, client.frame(PRODUCE, 1, bytes(8 * MIB)))
+    server.clock.advance(RESUME_MS)
+    assert client.transport.paused
+    others.set(100 * MIB)
+    server.clock.advance(RESUME_MS)
+    server.clock.turn()
+    assert server.budget.short and not client.transport.paused
+
+
+def test_usual_requests_of_many_new_connections_are_received_in_turns() -> None:
+    server = Bounded(4096 * MIB)
+    clients = [server.client() for _ in range(20)]
+    for client in clients:
+        client.feed(client.frame(PRODUCE, 1, bytes(MIB))[:100])
+    assert sum(map(receive_zeros, clients)) <= 3 * MIB

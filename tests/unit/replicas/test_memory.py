@@ -55,3 +55,12 @@ def test_the_log_cache_counts_against_the_budget(store: Store) -> None:
     store.memory_bytes, store.cached_bytes = 10, 20
     MemoryWatch(store, Pressure(), ManualClock(), budget.account("log")).check()  # type: ignore[arg-type]
     assert budget.used_bytes == 30
+
+
+def test_memory_that_is_freed_after_the_last_flush_leaves_the_budget(store: Store) -> None:
+    budget, clock = MemoryBudget(1 << 40), ManualClock()
+    store.memory_bytes = 99
+    MemoryWatch(store, Pressure(), clock, budget.account("log")).check()  # type: ignore[arg-type]
+    store.memory_bytes = 10
+    clock.advance(INTERVAL_MS)
+    assert budget.used_bytes == 10 and not clock.pending_timers
