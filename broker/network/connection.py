@@ -140,8 +140,7 @@ class Connection(asyncio.BufferedProtocol):
         self.waiting_bytes = self.held_bytes = 0
         self._out: list[Buffer] = []
         self._out_bytes = self._unsent_bytes = self._unsplit_ns = self._passed_bytes = self._received_bytes = 0
-        self._turn_scheduled = False
-        self._dispatching = False
+        self._turn_scheduled = self._dispatching = False
         self._reading = True
         self._closed = False
         self._deadlines = Deadlines()
@@ -262,7 +261,7 @@ class Connection(asyncio.BufferedProtocol):
         held = self._memory_bytes()
         if self._unsent_bytes > _REPORT_STEP_BYTES or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
             self.update_memory()
-        if self.blocked or not self._reading:
+        if self.blocked or not self._reading or self._turn_scheduled:
             self._update_reading()
 
     def _drop_frame(self) -> None:
@@ -285,7 +284,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _grow_frame(self, frame: PartialFrame) -> None:
         """Accept more data of a frame. Reading pauses until there is room in the memory budget, and until the connection's turn."""
-        if not frame.has_room(self._listener.budget):
+        if not frame.has_room(self._listener.budget, self._listener.encrypted):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
         if frame.is_huge() or not self._listener.encrypted:  # TLS drops what it has buffered if the client closes during a pause
@@ -533,7 +532,7 @@ class Connection(asyncio.BufferedProtocol):
                 budget.crossed()
         frame = self._frame
         if frame is not None:
-            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget)
+            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget, listener.encrypted)
         else:
             stop = listener.budget.short and held - self.waiting_bytes - len(self._head) > listener.share_bytes
         if stop:
@@ -573,11 +572,12 @@ class Connection(asyncio.BufferedProtocol):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
         if self._frame is not None and self._frame.filled == self._frame.ready_bytes:
             wanted = False
+        if not wanted and self.blocked != blocked_by.TURN:
+            self._deadlines.partial_since_ms = -1  # this pause may be long, and is not the client's fault
         if wanted == self._reading:
             return
         self._reading = wanted
         if wanted:
-            self._deadlines.partial_since_ms = -1
             transport.resume_reading()
         else:
             transport.pause_reading()
@@ -590,7 +590,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._transport.abort()
         elif self.blocked & blocked_by.EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
             self.close()  # a large request would go on for minutes
-        elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
+        elif deadlines.sends_too_slowly(now_ms, arrived if self._reading or self.blocked == blocked_by.TURN else 0, listener.limits):
             listener.stats.connections_closed_slow += 1
             waited_ms = now_ms - deadlines.partial_since_ms
             listener.warn(f"connection from {self.peer} closed: a request is incomplete for {waited_ms} ms ({arrived} bytes received)")

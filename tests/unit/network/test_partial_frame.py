@@ -8,7 +8,7 @@ from broker.network.listener import KafkaListener
 from broker.network.memory_limiter import RESUME_MS
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import PRODUCE
-from tests.unit.network.test_memory_limiter import MIB, Bounded, send_while_read
+from tests.unit.network.test_memory_limiter import MIB, Bounded, send_while_read, unread_response
 
 
 def test_huge_requests_leave_room_for_usual_ones_and_for_fetches() -> None:
@@ -59,12 +59,14 @@ def test_with_tls_the_end_of_a_huge_request_does_not_wait_for_a_turn(monkeypatch
     assert server.requests
 
 
-def test_a_usual_request_may_use_the_last_eighth_of_the_budget() -> None:
+@pytest.mark.parametrize(("used_mib", "encrypted", "received"), [(114, False, True), (120, False, False), (120, True, True)])
+def test_room_for_a_usual_request(monkeypatch: pytest.MonkeyPatch, used_mib: int, encrypted: bool, received: bool) -> None:
+    monkeypatch.setattr(KafkaListener, "encrypted", encrypted)
     server = Bounded(128 * MIB)
-    server.budget.account("others").set(114 * MIB)
+    server.budget.account("others").set(used_mib * MIB)
     client = server.client()
     send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB)))
-    assert server.requests
+    assert bool(server.requests) == received
 
 
 def test_a_huge_request_continues_soon_after_there_is_room_although_memory_stays_short() -> None:
@@ -86,3 +88,31 @@ def test_usual_requests_of_many_new_connections_are_received_in_turns() -> None:
     for client in clients:
         client.feed(client.frame(PRODUCE, 1, bytes(MIB))[:100])
     assert sum(map(receive_zeros, clients)) <= 3 * MIB
+
+
+def test_waiting_for_a_turn_gives_a_slow_client_no_more_time() -> None:
+    server = Bounded(1024 * MIB)
+    client, turns = server.client(), server.listener.steady_turns
+    client.feed(client.frame(PRODUCE, 1, bytes(20 * MIB))[:100])
+    for step in range(10):  # a MiB in 30 s is half of the least rate
+        turns.end()
+        receive_zeros(client)
+        turns._serve()
+        client.connection.sweep(step * 30_000, -1)
+        if client.transport.closing:
+            break
+    assert server.stats.connections_closed_slow == 1
+
+
+def test_a_connection_is_not_read_between_finding_room_and_taking_it() -> None:
+    """The room is that of its own response, which the client has just read."""
+    server = Bounded(256 * MIB)
+    client = server.client()
+    server.budget.account("log").set(233 * MIB)
+    unread_response(server, client, 2 * MIB)
+    client.feed(client.frame(PRODUCE, 1, bytes(900_000))[:100])
+    client.transport.unread_bytes = 0
+    receive_zeros(client)
+    server.clock.turn()
+    receive_zeros(client)
+    assert len(server.requests) == 2
