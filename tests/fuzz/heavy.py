@@ -43,22 +43,28 @@ def _produce(partition: int, records: dict[str, bytes]) -> ProduceRequest:
     return ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=topics)
 
 
-def _fetch(partition: int, times: int) -> bytes:
-    topic = FetchTopic(topic=LARGE, partitions=[FetchPartition(partition=partition, partition_max_bytes=MEGABYTES << 20)] * times)
-    return Typed(FetchRequest(max_bytes=MEGABYTES << 20, session_epoch=-1, topics=[topic]), 11).frame(1)
+def _fetch(partition: int) -> bytes:
+    topic = FetchTopic(topic=LARGE, partitions=[FetchPartition(partition=partition, partition_max_bytes=MEGABYTES << 20)])
+    return Typed(FetchRequest(max_bytes=MEGABYTES << 20, session_epoch=-1, topics=[topic]), 4).frame(1)
+
+
+def _repeated(frame: bytes, times: int) -> bytes:
+    """Repeat the only partition of a request, which is its last 16 bytes. The codec would need seconds."""
+    body = frame[4:-20] + struct.pack(">i", times) + frame[-16:] * times
+    return struct.pack(">i", len(body)) + body
 
 
 def waves(large: int, recompressed: int) -> Iterator[Wave]:
     """The arguments are the partitions of these topics that the attacked node leads."""
-    yield Wave("large responses that nobody reads", _fetch(large, 1), 1e9)
-    yield Wave("large responses that are read slowly", _fetch(large, 1), 0.1)
+    yield Wave("large responses that nobody reads", _fetch(large), 1e9)
+    yield Wave("large responses that are read slowly", _fetch(large), 0.1)
     for megabytes in (MEGABYTES, 7):  # forty of the first kind do not fit into the budget
         padded = _produce(large, {LARGE: _batch(10), "unknown": bytes(megabytes << 20)})
         yield Wave(f"a small batch in a request of {megabytes} MB", Typed(padded, 7).frame(1))
     yield Wave("requests of 1 MB without their end", Typed(_produce(large, {LARGE: _batch(1_000_000)}), 7).frame(1)[:-1], connections=300)
-    yield Wave("a Fetch of 16 MB", _fetch(large, 570_000))
-    offsets = ListOffsetsTopic(name=LARGE, partitions=[ListOffsetsPartition(partition_index=large, timestamp=-1)] * 500_000)
-    yield Wave("a ListOffsets of 8 MB", Typed(ListOffsetsRequest(replica_id=-1, topics=[offsets]), 5).frame(1))
+    yield Wave("a Fetch of 16 MB", _repeated(_fetch(large), 1_000_000))
+    offsets = ListOffsetsTopic(name=LARGE, partitions=[ListOffsetsPartition(partition_index=large, timestamp=-1)])
+    yield Wave("a ListOffsets of 8 MB", _repeated(Typed(ListOffsetsRequest(replica_id=-1, topics=[offsets]), 5).frame(1), 500_000))
     yield Wave("highly compressed batches", Typed(_produce(recompressed, {RECOMPRESSED: _batch(30 << 20, _GZIP) * 40}), 7).frame(1))
 
 

@@ -174,7 +174,7 @@ def slowest_requests(node: NodeProcess, count: int = 6) -> str:
 
 def _lower_priority(idle: bool) -> None:
     """Attackers have machines of their own, so this one must not take the nodes' cores. With `idle` it would starve beside other tests."""
-    os.setpriority(os.PRIO_PROCESS, 0, 19)
+    os.nice(5)
     if idle:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
