@@ -88,7 +88,7 @@ class Member:
             observe=self.coordination.observe,
             verify=self.transactions.service.verifier.verify,
             run_on_thread=base.disk.submit_records,
-            expansion=ExpansionLimit(base.memory),
+            expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
             overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
             check_retention=self.retention.check_soon,
             journal_full=lambda: store.disk_full and store.memory_is_short(),

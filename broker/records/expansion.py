@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from broker.errors import ErrorCode, KafkaError
-from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.records.compression import TooLargeError, decompress
 from wal.entry import Buffer
 
 FREE_FACTOR = 100
 BYTES_PER_MS = 64 * 1024
 SAVED_BYTES_MAX = 256 * 1024 * 1024
-SHORT_SHARE = 32
-"""While memory is short, a decompressed batch may take 1/32 of the budget."""
+USUAL_SHARE, SHORT_SHARE = 8, 32
+"""A decompressed batch may take an eighth of the memory budget, and 1/32 while memory is short."""
 
 
 class ExpansionLimit:
     """A token bucket for what batches grow beyond FREE_FACTOR times their size. One per node; compressed batches come from one thread only."""
 
-    def __init__(self, budget: MemoryBudget | None = None) -> None:
-        """`budget` limits the size of a decompressed batch. It is only read."""
-        self._budget = budget or MemoryBudget(UNBOUNDED_BYTES)
+    def __init__(self, budget_bytes: int = 1 << 62, memory_is_short: Callable[[], bool] = bool) -> None:
+        self._budget_bytes = budget_bytes
+        self._memory_is_short = memory_is_short
         self._saved_bytes = SAVED_BYTES_MAX
         self._filled_ms = 0
 
@@ -30,11 +31,11 @@ class ExpansionLimit:
         if arrived_ms > self._filled_ms:
             self._saved_bytes = min(self._saved_bytes + (arrived_ms - self._filled_ms) * BYTES_PER_MS, SAVED_BYTES_MAX)
             self._filled_ms = arrived_ms
-        max_bytes = self._budget.part(max_bytes)
+        max_bytes = min(max_bytes, self._budget_bytes // USUAL_SHARE)
         free = FREE_FACTOR * len(data)
         used = max_bytes if self._saved_bytes > 0 else min(free, max_bytes)
-        if self._budget.short:
-            used = min(used, self._budget.limit_bytes // SHORT_SHARE)
+        if self._memory_is_short():
+            used = min(used, self._budget_bytes // SHORT_SHARE)
         try:
             plain = decompress(codec, data, used)
             used = len(plain)

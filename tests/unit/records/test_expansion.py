@@ -50,12 +50,12 @@ def test_a_batch_has_few_streams(codec: Codec) -> None:
 
 def test_a_small_node_decompresses_only_small_batches() -> None:
     with pytest.raises(TooLargeError):
-        expansion.ExpansionLimit(MemoryBudget(8 * MIB)).decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB + 1)), 64 * MIB)
+        expansion.ExpansionLimit(8 * MIB).decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB + 1)), 64 * MIB)
 
 
 def test_large_batches_are_retried_while_memory_is_short() -> None:
     budget = MemoryBudget(32 * MIB)
-    limit, large = expansion.ExpansionLimit(budget), compress(Codec.GZIP, bytes(2 * MIB))
+    limit, large = expansion.ExpansionLimit(budget.limit_bytes, lambda: budget.short), compress(Codec.GZIP, bytes(2 * MIB))
     assert len(limit.decompress(0, Codec.GZIP, large, 64 * MIB)) == 2 * MIB
     budget.account("clients").set(30 * MIB)
     assert len(limit.decompress(0, Codec.GZIP, compress(Codec.GZIP, bytes(MIB)), 64 * MIB)) == MIB
