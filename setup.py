@@ -103,7 +103,7 @@ COMPILED = (
     "broker/network/pressure",
     "broker/network/request",
     "broker/network/stats",
-    "broker/network/timer_wheel",
+    "broker/io/timer_wheel",
     "broker/network/turns",
     "broker/node/events",
     "broker/replicas/memory",

@@ -54,6 +54,12 @@ class ManualClock:
         for callback in soon:
             callback()
 
+    def jump(self, milliseconds: int) -> None:
+        """Let time pass at once. The timers that are due run in the next turn."""
+        self.now += milliseconds
+        while self._timers and self._timers[0][0] <= self.now:
+            self._soon.append(heapq.heappop(self._timers)[2])
+
     def advance(self, milliseconds: int) -> None:
         """Let time pass: run all timers that are due, in order, each followed by a turn."""
         end = self.now + milliseconds

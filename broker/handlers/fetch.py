@@ -16,9 +16,9 @@ from typing import Any
 from broker.errors import ErrorCode
 from broker.handlers.fetch_session import FetchContext
 from broker.handlers.services import BYTES_FREE, Services
+from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
 from broker.network.request import Request, Route
-from broker.network.timer_wheel import Expiry
 from broker.partition.api import CHUNKS_MAX, Partition, ReadResult
 from broker.protocol.api_keys import APIS
 from broker.protocol.errors import ProtocolError
@@ -198,7 +198,7 @@ class _PendingFetch:
         self._next = -1
         self._waiting = False
         self._woken = False
-        self._slot: set[Expiry] | None = None
+        self._slot: Slot | None = None
         self.sample: Sample | None = None
 
     def start(self) -> None:
@@ -439,7 +439,7 @@ class _PendingFetch:
 
     def _release(self) -> None:
         if self._slot is not None:
-            self._slot.discard(self)
+            self._slot.pop(self, None)
             self._slot = None
         if self._state_bytes:
             self._services.open_fetches.add(-self._state_bytes)

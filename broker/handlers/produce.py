@@ -17,9 +17,9 @@ from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.services import Services
+from broker.io.timer_wheel import Slot
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.network.request import Request, Route
-from broker.network.timer_wheel import Expiry
 from broker.partition.api import AppendResult, Partition
 from broker.protocol.api_keys import APIS
 from broker.protocol.errors import ProtocolError
@@ -201,7 +201,7 @@ class _Pending:
         self._single: AppendResult | None = None
         self.is_single = len(self._keys) == 1 and self._remaining == 1
         self._results: list[list[AppendResult | None]] = [] if self.is_single else [[None] * len(indexes) for _, indexes in self._keys]
-        self._slot: set[Expiry] | None = None
+        self._slot: Slot | None = None
 
     def begin_waiting(self, timeout_ms: int) -> None:
         """Called when all records are passed on: start the timeout, unless the response is sent already."""
@@ -237,13 +237,13 @@ class _Pending:
 
     def _cancel(self) -> None:
         if self._slot is not None:
-            self._slot.discard(self)
+            self._slot.pop(self, None)
             self._slot = None
         self._remaining = 0
 
     def _respond(self) -> None:
         if self._slot is not None:
-            self._slot.discard(self)
+            self._slot.pop(self, None)
             self._slot = None
         request = self._request
         version = request.api_version

@@ -63,10 +63,10 @@ from broker.handlers.broker import Broker
 from broker.handlers.fetch_session import FetchSessionCache
 from broker.handlers.large_requests import LargeRequests
 from broker.handlers.services import Services
+from broker.io.timer_wheel import TimerWheel
 from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
-from broker.network.timer_wheel import TimerWheel
 from broker.settings import int_setting
 
 ASSIGNMENT_BYTES_MAX = 8 * 1024 * 1024

@@ -10,12 +10,12 @@ from broker.handlers.codec_thread import CodecThread
 from broker.handlers.fetch_session import FetchSessionCache
 from broker.handlers.long_responses import LongResponses
 from broker.handlers.topic_settings import SettingsView
+from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.image import BrokerImage, TopicImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
 from broker.network.request import Request
-from broker.network.timer_wheel import TimerWheel
 from broker.protocol.errors import ProtocolError
 from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
 from wal.entry import META_TOPIC, GroupId

@@ -146,8 +146,7 @@ def a_record_arrives(world: World) -> None:
 
 
 def time_is_over(world: World) -> None:
-    world.clock.now += 1_000
-    world.clock.call_soon(world.services.wheel._wake)
+    world.clock.jump(1_000)
 
 
 @pytest.mark.parametrize("event", [a_record_arrives, time_is_over])

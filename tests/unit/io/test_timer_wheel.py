@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Callable
 from functools import partial
 
@@ -9,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from broker.io.timer_wheel import TimerWheel
 from broker.network.stats import LATENCY_BUCKETS, ApiStats
-from broker.network.timer_wheel import TimerWheel
 from tests.clock import ManualClock
 
 TICK_MS = 10
 
 
-@given(st.lists(st.tuples(st.integers(0, 500), st.integers(0, 300), st.booleans()), max_size=40))
+@given(st.lists(st.tuples(st.integers(0, 500) | st.integers(0, 20_000), st.integers(0, 300), st.booleans()), max_size=40))
 def test_entries_run_once_and_at_most_one_tick_late(steps: list[tuple[int, int, bool]]) -> None:
     """Entries are added while time passes; some are cancelled at once."""
     clock = ManualClock()
@@ -35,11 +36,11 @@ def test_entries_run_once_and_at_most_one_tick_late(steps: list[tuple[int, int, 
         one = entry(number)
         slot = wheel.add(delay_ms, one)
         if cancel:
-            slot.discard(one)
+            slot.pop(one, None)
         else:
             due[number] = clock.now_ms() + delay_ms
         clock.advance(pause_ms)
-    clock.advance(1000)
+    clock.advance(21_000)
     assert came.keys() == due.keys()
     for number, time_ms in due.items():
         assert time_ms <= came[number] <= time_ms + TICK_MS
@@ -58,7 +59,7 @@ def test_an_entry_may_cancel_others_and_add_new_ones() -> None:
         def __call__(self) -> None:
             ran.append(self.name)
             for other in entries:
-                slot.discard(other)
+                slot.pop(other, None)
             if len(ran) < 3:
                 wheel.add(5, Entry("again"))
 
@@ -100,3 +101,28 @@ def test_an_exception_in_one_entry_does_not_stop_the_others(caplog: pytest.LogCa
     clock.advance(200)
     assert sorted(called) == list(range(20))
     assert len([record for record in caplog.records if record.exc_info and record.exc_info[0] is ZeroDivisionError]) == 1
+
+
+def test_short_timeouts_before_a_long_one_leave_no_wake_ups_behind() -> None:
+    clock = ManualClock()
+    wheel = TimerWheel(clock)
+    wheel.add(2**31 - 1, lambda: None)
+    for _ in range(1_000):
+        wheel.add(20, lambda: None)
+        clock.advance(100)
+    assert clock.pending_timers == 1
+
+
+def test_cancelled_entries_leave_no_memory_behind() -> None:
+    clock = ManualClock()
+    wheel = TimerWheel(clock)
+    called: list[int] = []
+    wheel.add(60_000, partial(called.append, 1))
+    tracemalloc.start()
+    for number in range(20_000):
+        wheel.add(2**31 - TICK_MS * number, print).pop(print)
+    kept_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert kept_bytes < 500_000
+    clock.advance(60_000 + TICK_MS)
+    assert called == [1] and clock.pending_timers == 0
