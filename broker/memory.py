@@ -14,6 +14,18 @@ SHORT_SHARE = 4
 PART_SHARE = 8
 
 
+def text_bytes(text: str | None) -> int:
+    """Upper bound of the size of `text`, in memory and as UTF-8. One emoji makes Python use four bytes for each character."""
+    if text is None:
+        return 0
+    return len(text) if text.isascii() else 4 * len(text)
+
+
+def waiting_request_bytes(size_bytes: int) -> int:
+    """Approximate memory of a decoded request with its callbacks. Large ones are split, or consist mostly of plain bytes."""
+    return 3_000 + size_bytes + 8 * min(size_bytes, 64 * 1024)
+
+
 class MemoryAccount:
     """Memory held by one user of the budget. Invariant: used_bytes ≥ 0."""
 

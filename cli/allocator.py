@@ -13,6 +13,8 @@ import mmap
 import os
 from collections.abc import Callable, Mapping
 
+from broker.memory import MemoryBudget
+
 MIB = 1024 * 1024
 MMAP_THRESHOLD_BYTES = 32 * MIB
 TRIM_THRESHOLD_BYTES = 256 * MIB
@@ -29,6 +31,9 @@ SURPLUS_BYTES = 64 * MIB
 
 CEILING_ABOVE_BUDGET_BYTES = 48 * MIB
 """Of the 100 MiB that a node may take beyond its budget. The rest is for growth between two checks."""
+PROGRAM_BYTES = 80 * MIB
+"""Memory that the budget never counts: about that of a node that has just started."""
+OTHER_SHARE = 4
 REGROWTH_BYTES = 8 * MIB
 GROWTH_BYTES_PER_S = 1024 * MIB
 CEILING_INTERVAL_S_MIN = 0.01
@@ -73,16 +78,20 @@ class Surplus:
 
 
 class Ceiling:
-    """Returns unused memory of malloc to the system when resident memory passes a limit.
+    """Returns unused memory of malloc to the system when resident memory is well above the budget.
 
     Memory that responses have freed is of no use to large requests, which are mapped, or to threads with another arena. Both would add up.
+    What is left then, and is in no account, becomes the account "other": stored state, replicas, and gaps between Python's objects. It is at most a
+    quarter of the budget, because to slow clients down does not free it.
     `_lowest_bytes`: least resident memory since the last return. A process that needs more than the limit is left alone until it grows again.
     """
 
-    __slots__ = ("_limit_bytes", "_lowest_bytes", "_resident_bytes", "_trim")
+    __slots__ = ("_budget", "_limit_bytes", "_lowest_bytes", "_other", "_resident_bytes", "_trim")
 
-    def __init__(self, limit_bytes: int, resident_bytes: Callable[[], int], trim: Callable[[], object]) -> None:
-        self._limit_bytes = limit_bytes
+    def __init__(self, budget: MemoryBudget, resident_bytes: Callable[[], int], trim: Callable[[], object]) -> None:
+        self._budget = budget
+        self._other = budget.account("other")
+        self._limit_bytes = budget.limit_bytes + CEILING_ABOVE_BUDGET_BYTES
         self._resident_bytes = resident_bytes
         self._trim = trim
         self._lowest_bytes = 0
@@ -90,9 +99,13 @@ class Ceiling:
     def check(self) -> float:
         """Returns the seconds until the next check, in which the process cannot grow much beyond the limit."""
         resident = self._resident_bytes()
+        other_max = self._other.used_bytes  # it grows only after a return, because freed memory must not count
         if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES):
             self._trim()
             self._lowest_bytes = resident = self._resident_bytes()
+            other_max = self._budget.limit_bytes // OTHER_SHARE
+        counted = self._budget.used_bytes - self._other.used_bytes
+        self._other.set(max(min(resident - PROGRAM_BYTES - counted, other_max), 0))
         self._lowest_bytes = min(self._lowest_bytes, resident)
         return max((self._limit_bytes - resident) / GROWTH_BYTES_PER_S, CEILING_INTERVAL_S_MIN)
 
@@ -129,7 +142,7 @@ def return_surplus(env: Mapping[str, str], later: Callable[[float, Callable[[], 
     check()
 
 
-def keep_within_budget(env: Mapping[str, str], budget_bytes: int, later: Callable[[float, Callable[[], None]], object]) -> None:
+def keep_within_budget(env: Mapping[str, str], budget: MemoryBudget, later: Callable[[float, Callable[[], None]], object]) -> None:
     """Watch resident memory from now on, see `Ceiling`. Does nothing when switched off, or without glibc and /proc."""
     if env.get("CHRONIK_ALLOCATOR", "") == "default":
         return
@@ -138,7 +151,7 @@ def keep_within_budget(env: Mapping[str, str], budget_bytes: int, later: Callabl
         statm = os.open("/proc/self/statm", os.O_RDONLY)  # stays open, because descriptors may run out
     except (OSError, AttributeError):
         return
-    ceiling = Ceiling(budget_bytes + CEILING_ABOVE_BUDGET_BYTES, lambda: int(os.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
+    ceiling = Ceiling(budget, lambda: int(os.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
 
     def check() -> None:
         later(ceiling.check(), check)

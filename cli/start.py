@@ -152,7 +152,6 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
     stopping = False
     settle = collector.resume_when_ready(loop.call_later)
     allocator.return_surplus(os.environ, loop.call_later)
-    allocator.keep_within_budget(os.environ, _budget_bytes(config), loop.call_later)
 
     def ready() -> None:
         settle()
@@ -161,7 +160,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
 
     from admin_api.server import serve
 
-    task = asyncio.ensure_future(run_node(config, ready, serve))
+    task = asyncio.ensure_future(run_node(config, ready, serve, lambda budget: allocator.keep_within_budget(os.environ, budget, loop.call_later)))
 
     def stop(name: str) -> None:
         nonlocal stopping

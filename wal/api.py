@@ -302,6 +302,9 @@ class WalStore(Protocol):
     def cached_bytes(self) -> int:
         """Memory of entries that are in segments, and kept for readers of the log's end."""
 
+    def overhead_bytes(self) -> int:
+        """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much."""
+
     def memory_is_short(self) -> bool:
         """Whether memory_bytes is above three quarters of its limit. Then entries are written behind even if a group has less than a piece.
         Producers that were paused at the limit continue when this is False again."""

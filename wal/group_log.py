@@ -31,6 +31,7 @@ class Owner(Protocol):
     access: SegmentAccess
     entry_bytes_max: int
     memory_bytes: int
+    memory_entries: int
     wall_ms: Callable[[], int]
 
     def stage(self, log: GroupLog) -> None:
@@ -180,6 +181,7 @@ class GroupLog:
         self.committed_index = max(segments.written_index, durable.applied.index if durable.applied is not None else 0)
         self.next_offset = entries[-1].base_offset + entries[-1].record_count if entries else segments.written_offset
         self._owner.memory_bytes += sum(entry.size for entry in entries)
+        self._owner.memory_entries += len(entries)
         self.advance_writable()
         if durable.begin is not None:
             self.starts = [PendingStart(durable.begin, self._owner.wall_ms())]
@@ -206,6 +208,7 @@ class GroupLog:
         self._entries.extend(entries)
         self.last_index, self.last_term, self.next_offset = index, term, offset
         self._owner.memory_bytes += size
+        self._owner.memory_entries += len(entries)
         self.staged.extend(entries)
         if not self.is_staged:
             self._owner.stage(self)
@@ -221,7 +224,7 @@ class GroupLog:
         removed = self._entries[keep:]
         self.next_offset = removed[0].base_offset
         del self._entries[keep:]
-        self._owner.memory_bytes -= sum(entry.size for entry in removed)
+        self._uncount(removed)
         self.last_index = index - 1
         truncate_runs(self._runs, index)
         while self.configurations and self.configurations[-1][0] >= index:
@@ -543,10 +546,14 @@ class GroupLog:
         if count > 0 and not self.reset_pending:
             del self._entries[:count]
 
+    def _uncount(self, entries: list[Entry]) -> None:
+        self._owner.memory_bytes -= sum(entry.size for entry in entries)
+        self._owner.memory_entries -= len(entries)
+
     def drop_memory(self) -> None:
         """Drop all entries from memory, because the log is replaced or deleted."""
         first_unwritten = 0 if self.reset_pending else max(0, self.durable.segments.written_index + 1 - self._memory_first())
-        self._owner.memory_bytes -= sum(entry.size for entry in self._entries[first_unwritten:])
+        self._uncount(self._entries[first_unwritten:])
         self._entries = []
         self.starts = []
         self.taken_index = self.rewritten_offset = 0

@@ -9,6 +9,9 @@ from wal.errors import check
 BLOCK_BYTES = 4096
 """Unit of alignment on disk: what O_DIRECT needs on every common device."""
 
+IDLE_ENTRIES = 4
+"""Entries that a log has from its creation and its elections. They are not worth a segment file."""
+
 PROFILES = {"low": (500, 5_000_000), "medium": (2_000, 15_000_000), "high": (10_000, 50_000_000), "ultra": (20_000, 100_000_000)}
 """Upper limits of one flush (entries, bytes) by the name in CHRONIK_WAL_PROFILE. A flush never waits to reach them."""
 
@@ -33,7 +36,8 @@ class WalSettings:
     flush_bytes_max: int = 50_000_000
     memory_limit_bytes: int = 0
     cache_bytes: int = 32 << 20
-    cached_entry_bytes: int = 1024  # memory of an entry beside its payload; also limits the objects that a full garbage collection visits
+    entry_overhead_bytes: int = 1024  # memory of an entry beside its payload; also limits the objects that a full garbage collection visits
+    overhead_bytes_max: int = 128 << 20  # of entries that are in no segment; above it, smaller pieces are written
     reserve_bytes: int = 96 << 20
     checkpoint_segments_max: int = 1000
     groups_per_step: int = 500

@@ -30,7 +30,7 @@ from wal.reclaim import Reclaim
 from wal.region import RegionWriter
 from wal.rewriting import SegmentFiles
 from wal.segment import Describe
-from wal.settings import BLOCK_BYTES, WalSettings
+from wal.settings import BLOCK_BYTES, IDLE_ENTRIES, WalSettings
 from wal.trash import Removals, Trash, TrashJob
 from wal.write_behind import WriteBehind
 
@@ -62,7 +62,7 @@ class WalStore:
         self.quarantined: dict[GroupId, api.GroupLog] = {}
         self.lost = ""
         self.disk_full = False
-        self.memory_bytes = 0
+        self.memory_bytes = self.memory_entries = 0
         self.memory_limit_bytes = settings.memory_limit
         self.entry_bytes_max = settings.entry_bytes_max
         self.wall_ms = wall_ms
@@ -281,6 +281,9 @@ class WalStore:
         elif log.group_id not in self._logs and log not in self._deleting:  # its files are gone already, except for this one
             self._removals.add_groups([log])
 
+    def overhead_bytes(self) -> int:
+        return max(self.memory_entries - IDLE_ENTRIES * len(self._logs), 0) * self.settings.entry_overhead_bytes
+
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4
 
@@ -420,8 +423,8 @@ class WalStore:
             return self._plan_write_behind(self._write_behind.releasing()) or self._plan_space()
         if self._write_behind.queued:
             return self._plan_write_behind(list(self._write_behind.queued))
-        if self.memory_is_short() and (job := self._plan_write_behind(self._write_behind.largest())) is not None:
-            return job
+        if self.memory_is_short() or self.overhead_bytes() > self.settings.overhead_bytes_max:
+            return self._plan_write_behind(self._write_behind.largest())
         return None
 
     def _plan_journal(self, busy: bool) -> BackgroundJob | None:

@@ -187,7 +187,8 @@ class WriteBehind:
             self.holding.pop(log, None)
         log.writable_bytes -= size
         self._owner.memory_bytes -= size
-        size += self._settings.cached_entry_bytes * len(entries)
+        self._owner.memory_entries -= len(entries)
+        size += self._settings.entry_overhead_bytes * len(entries)
         self._cached.append((log, last.index, size))
         self.cached_bytes += size
         while self._cached and self.cached_bytes > self._settings.cache_bytes:

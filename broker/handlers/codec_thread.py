@@ -37,11 +37,16 @@ class CodecThread:
         self._rest_until_ns = 0
 
     async def decode(self, request: Request, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Return `work(request, *arguments)`. Large requests wait for each other; small ones of modest connections are first."""
+        """Return `work(request, *arguments)`. Large requests wait for each other; small ones of modest connections are first.
+
+        `work` must return at once if the request is done, because its client has disconnected.
+        """
         if request.size <= INLINE_BYTES:
             return work(request, *arguments)
         share = request.connection.administrative
         async with self._beginning.hold(share.turns.start_of(share) + DECODING_NS_PER_BYTE * request.size):
+            if request.done:
+                return work(request, *arguments)
             await asyncio.sleep(max(self._rest_until_ns - request.route.now_ns(), 0) * 1e-9)
             return await self.compute(request, request.size, work, request, *arguments)
 
@@ -61,7 +66,7 @@ class CodecThread:
             gc.disable()
             try:
                 with TUNING.computing():
-                    return await asyncio.get_running_loop().run_in_executor(None, PAUSES.run, work, *arguments)
+                    return await _to_its_end(asyncio.get_running_loop().run_in_executor(None, PAUSES.run, work, *arguments))
             finally:
                 if collects:
                     gc.enable()
@@ -70,6 +75,15 @@ class CodecThread:
                 share = request.connection.administrative
                 share.turns.charge(share, end_ns - start_ns, end_ns)
                 self._rest_until_ns = end_ns + min(share.turns.lengthened(THREAD_REST_FACTOR * (end_ns - start_ns)), REST_NS_MAX)
+
+
+async def _to_its_end(running: asyncio.Future[Result]) -> Result:
+    """Await `running`. A cancellation waits for it, because the thread cannot be stopped, and the next work must not run beside it."""
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise
 
 
 def discard(structure: Structure) -> None:

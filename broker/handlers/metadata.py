@@ -18,6 +18,7 @@ from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wai
 from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
 from broker.handlers.permissions import allowed_operations, cluster_operations
 from broker.handlers.services import ZERO_ID, Services
+from broker.handlers.turns import wait_if_full
 from broker.metadata.image import TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request, Route
@@ -104,8 +105,10 @@ class MetadataHandler:
             return self._respond(request, body, rights, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
 
         await wait_for_news(self._services.broker, silent)
-        if silent and respond_if_short(request, steps()):
-            return
+        if silent:
+            await wait_if_full(request)
+            if respond_if_short(request, steps()):
+                return
         shared = self._next.setdefault(key, _Shared())
         async with responses.alone(request):
             shared.answer = shared.answer or self._cached(key) or b""
@@ -181,6 +184,7 @@ class MetadataHandler:
             errors = dict.fromkeys(names, error.code)
         created = [topic for name in names if (topic := broker.image.topics.get(name)) is not None]
         await wait_for_leaders(broker, created, NEWS_WAIT_MS_MAX)
+        await wait_if_full(request)
         led = {topic.name for topic in created if all(broker.leaders.leader_of(partition.group_id)[0] >= 0 for partition in topic.partitions)}
         # Temporary errors all become LEADER_NOT_AVAILABLE, which every client retries.
         lasting = (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.INVALID_PARTITIONS, ErrorCode.POLICY_VIOLATION)

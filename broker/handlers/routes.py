@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
+from broker.coordinator.runtime.backlog import CURRENT_REQUEST
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.long_responses import Build, Steps
 from broker.handlers.permissions import RULES, Access, Finish, OnError
@@ -88,7 +89,11 @@ def callback_route(
             if body is None and finish is not None:
                 request.respond(finish(None))
                 return
-        handle(services, request, body, partial(_reply, services, request, finish))
+        CURRENT_REQUEST.size_bytes = request.size + len(request.client_id or "")  # a part of a large request has no header
+        try:
+            handle(services, request, body, partial(_reply, services, request, finish))
+        finally:
+            CURRENT_REQUEST.size_bytes = 0
 
     return _route(key, versions, request_type, run, pipelined)
 

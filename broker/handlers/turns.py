@@ -38,12 +38,18 @@ async def turn_of(request: Request) -> None:
     share = request.connection.administrative
 
     def begin() -> None:
-        share.turns.end()
         if not turn.done():
+            share.turns.end()
             turn.set_result(None)
 
     share.turns.wait(share, begin)
     await turn
+
+
+async def wait_if_full(request: Request) -> None:
+    """Like `turn_of`, but returns at once if this turn of the event loop has time left. Call it after an event that may wake many requests."""
+    if request.connection.administrative.turns.full:
+        await turn_of(request)
 
 
 class RankedLock:
@@ -51,7 +57,7 @@ class RankedLock:
 
     def __init__(self) -> None:
         self._held = False
-        self._number = 0
+        self._number = self._cancelled = 0
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
 
     @asynccontextmanager
@@ -65,12 +71,21 @@ class RankedLock:
             except asyncio.CancelledError:
                 if turn.done() and not turn.cancelled():
                     self._pass_on()
+                else:
+                    self._drop_cancelled()
                 raise
         self._held = True
         try:
             yield
         finally:
             self._pass_on()
+
+    def _drop_cancelled(self) -> None:
+        """Called for each cancelled task. One with a high rank might never reach the front."""
+        self._cancelled += 1
+        if 2 * self._cancelled > len(self._waiting):
+            self._cancelled = 0
+            self._waiting = sorted(one for one in self._waiting if not one[2].done())
 
     def _pass_on(self) -> None:
         while self._waiting:

@@ -407,5 +407,4 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
             yield r.CredentialChanged(user, mechanism, credential)
     for acls in image.acls.values():
         yield r.AclsChanged(acls)
-    for request_id, result in image.answers.items():
-        yield r.OperationApplied(request_id, result)
+    yield from map(r.OperationApplied, image.answers, image.answers.values())

@@ -18,7 +18,7 @@ from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.draft import ControllerPolicy, Draft, OperationResult
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations import Operation
-from broker.metadata.records import OperationApplied, decode_records, encode_record, join_records
+from broker.metadata.records import OperationApplied, decode_records, encode_record, encode_records, join_records
 from raft.api import Group, Proposal
 from wal.api import AppliedState
 from wal.entry import Entry, EntryKind
@@ -291,7 +291,7 @@ class MetadataMachine:
         version, data = self._captured
         if version != self.image.version:
             head = bytes((SNAPSHOT_FORMAT,)) + self.image.version.to_bytes(8, "big")
-            data = head + join_records([encode_record(record) for record in image_records(self.image)])
+            data = head + encode_records(list(image_records(self.image)))
             self._captured = (self.image.version, data)
         return data
 

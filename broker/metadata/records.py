@@ -257,6 +257,7 @@ Record = (
 
 _decoder = msgspec.msgpack.Decoder(tuple[Record, ...])
 _encode = msgspec.msgpack.encode
+_ARRAY_HEADER_BYTES = {0xDC: 3, 0xDD: 5}  # MessagePack's "array 16" and "array 32"; payloads always use the second
 
 
 def encode_record(record: Record) -> bytes:
@@ -266,11 +267,17 @@ def encode_record(record: Record) -> bytes:
 
 def join_records(encoded: Sequence[bytes]) -> bytes:
     """Build a payload from the results of `encode_record`."""
-    return b"".join((bytes((FORMAT_VERSION, 0xDD)), len(encoded).to_bytes(4, "big"), *encoded))
+    return b"".join((_header(len(encoded)), *encoded))
 
 
 def encode_records(records: Sequence[Record]) -> bytes:
-    return join_records([_encode(record) for record in records])
+    """Like `join_records`, but in one call of the encoder, which is several times as fast."""
+    array = _encode(records)
+    return _header(len(records)) + array[_ARRAY_HEADER_BYTES.get(array[0], 1) :]
+
+
+def _header(count: int) -> bytes:
+    return bytes((FORMAT_VERSION, 0xDD)) + count.to_bytes(4, "big")
 
 
 def decode_records(payload: Buffer) -> tuple[Record, ...]:

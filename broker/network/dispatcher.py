@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import text_bytes, waiting_request_bytes
 from broker.network import blocked_by
 from broker.network.connection import Connection
 from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY, Request, Route
@@ -33,18 +34,22 @@ PRODUCE_NS_FREE = 500_000
 """Produce requests that take less end no turn of the event loop: what arrives together is replicated together."""
 BUSY_NS = 10_000_000
 """Requests that block the event loop for longer are recorded, so that the watchdog can name them."""
+ABANDONED_BYTES_MAX = 8 * 1024 * 1024
+"""Memory of tasks whose clients have disconnected. No connection counts it, and they may wait for minutes."""
+TASK_BYTES = 8 * 1024
 
 
 class Dispatcher:
     """One per node. Use: `register` all routes, then pass `dispatch` to the listener."""
 
-    __slots__ = ("_now_ns", "_routes", "_stats", "_tasks", "_unknown", "warn")
+    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "warn")
 
     def __init__(self, stats: NetworkStats, now_ns: Callable[[], int] = time.perf_counter_ns) -> None:
         self._stats = stats
         self._now_ns = now_ns
         self._routes: dict[int, Route] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], Request] = {}
+        self._started_bytes = 0  # since abandoned tasks were last counted
         self._unknown = Route(-1, "unknown", (0, -1), NEVER_FLEXIBLE, lambda request: None, advertised=(0, -1), flexible_response_from=NEVER_FLEXIBLE)
         self.warn: Callable[[str], None] = log.warning
 
@@ -111,8 +116,21 @@ class Dispatcher:
     def start(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine that ends `request`."""
         task = asyncio.get_running_loop().create_task(self.supervise(request, coroutine))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = request
+        task.add_done_callback(self._tasks.pop)
+        self._started_bytes += _task_bytes(request)
+        if self._started_bytes > ABANDONED_BYTES_MAX // 2:
+            self._started_bytes = 0
+            task.get_loop().call_soon(self._cancel_abandoned)
+
+    def _cancel_abandoned(self) -> None:
+        """Cancel the oldest tasks whose clients have disconnected. The others complete their work."""
+        kept_bytes = 0
+        for task, request in reversed(self._tasks.items()):
+            if request.connection.closed:
+                kept_bytes += _task_bytes(request)
+                if kept_bytes > ABANDONED_BYTES_MAX and not task.cancelling():
+                    task.cancel()
 
     def _step_ended(self, request: Request, elapsed_ns: int) -> None:
         """A step of a handler's coroutine held the event loop for `elapsed_ns`."""
@@ -200,3 +218,7 @@ class Dispatcher:
             request.close()
         else:
             request.reply(body)
+
+
+def _task_bytes(request: Request) -> int:
+    return TASK_BYTES + waiting_request_bytes(request.size) + text_bytes(request.client_id)

@@ -75,8 +75,8 @@ class Member:
         internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(config.seeds))
         self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms)
         self.coordination.add(TRANSACTIONS_TOPIC, self.transactions.observe)
-        self.coordination.groups.fit_to_budget(base.memory.limit_bytes)
-        self.transactions.service.coordinators.fit_to_budget(base.memory.limit_bytes)
+        self.coordination.groups.fit_to_budget(base.memory, "group requests")
+        self.transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
         self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
         context = PartitionContext(
             clock=clock,
@@ -125,7 +125,7 @@ class Member:
         self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
         self.consumer_lag, self.lags, self.tracing = self._observers(base)
         self.scrubbing = _scrubbing(base)
-        self._producer_sweep = ProducerSweep(self.replicas.by_id)
+        self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
         self._housekeeping = self._periodic_work()
         self._serve_calls(base.links)
 

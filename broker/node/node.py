@@ -15,6 +15,7 @@ from broker.config import AdminConfig, NodeConfig
 from broker.handlers.registry import register_all
 from broker.io.environment import Environment, this_machine
 from broker.io.machine import descriptors_for_clients
+from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
@@ -263,16 +264,23 @@ class Node:
 
 
 async def run_node(
-    config: NodeConfig, on_ready: Callable[[], None] | None = None, serve_admin: ServeAdmin | None = None, on_listen: OnListen | None = None
+    config: NodeConfig,
+    on_ready: Callable[[], None] | None = None,
+    serve_admin: ServeAdmin | None = None,
+    on_budget: Callable[[MemoryBudget], None] | None = None,
+    on_listen: OnListen | None = None,
 ) -> int:
     """Run one node until it is cancelled (0), must be started again (RESTART) or fails (raises the cause).
 
     Args:
         on_ready: called once, when the Kafka port accepts requests.
         serve_admin: starts the admin interface; passed in, because its layer is above this one.
+        on_budget: called at once, so that the process can count its other memory.
         on_listen: called before the Kafka port is opened; used by tests to make requests fail (`cli.testing`).
     """
     node = Node(config, this_machine(asyncio.get_running_loop()), on_listen)
+    if on_budget is not None:
+        on_budget(node.base.memory)
     result = 0
     try:
         result = await _run(node, on_ready, serve_admin)

@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 CHECK_INTERVAL_MS = 600_000
 NODE_PRODUCERS_MAX = 1_000_000
 """Producers of all partitions on a node, about 600 MB. Beyond this, the partitions with the most producers forget the longest unused ones."""
+PRODUCER_BYTES = 600
 MAX_EXPIRED_AT_ONCE = 10_000
 
 
@@ -49,6 +50,8 @@ class ProducerExpiry:
         state."""
         interval_ms = min(CHECK_INTERVAL_MS, expiration_ms)
         if self._checked_at_ms >= 0 and now_ms - self._checked_at_ms < interval_ms and len(known) <= producers_max:
+            if len(self._used) > 2 * len(self._used_at_ms):
+                self._used.intersection_update(self._used_at_ms)  # the others will count as new anyway, and clients can make any number
             return []
         self._checked_at_ms = now_ms
         used_at_ms = {producer_id: now_ms if producer_id in self._used else self._used_at_ms.get(producer_id, now_ms) for producer_id in known}

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from broker.partition.expiry import fair_share
+from broker.memory import UNBOUNDED_BYTES
+from broker.partition.expiry import NODE_PRODUCERS_MAX, PRODUCER_BYTES, fair_share
 from broker.partition.partition import Partition
 from raft.group import RaftGroup
 from wal.entry import GroupId
@@ -21,9 +22,11 @@ PARTITION_AS_PRODUCERS = 20
 class ProducerSweep:
     """One per node."""
 
-    __slots__ = ("_due", "_next_ms", "_partitions")
+    __slots__ = ("_due", "_next_ms", "_partitions", "_producers_max")
 
-    def __init__(self, partitions: Mapping[GroupId, Partition]) -> None:
+    def __init__(self, partitions: Mapping[GroupId, Partition], budget_bytes: int = UNBOUNDED_BYTES) -> None:
+        """Like other stored state, the producers get half the size of the memory budget."""
+        self._producers_max = min(NODE_PRODUCERS_MAX, budget_bytes // 2 // PRODUCER_BYTES)
         self._partitions = partitions
         self._due: dict[GroupId, None] = {}
         self._next_ms = 0
@@ -38,7 +41,7 @@ class ProducerSweep:
         self._next_ms = now_ms + SWEEP_MS
         partitions = [partition for group_id in self._due if (partition := self._partitions.get(group_id)) is not None]
         self._due = dict.fromkeys(partition.group_id for partition in partitions)  # after an error, the rest is still due
-        share = fair_share([len(partition.producers.applied) for partition in partitions])
+        share = fair_share([len(partition.producers.applied) for partition in partitions], self._producers_max)
         looked_at = 0
         for partition in partitions:
             if looked_at >= PRODUCERS_PER_TURN:

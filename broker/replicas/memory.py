@@ -37,7 +37,7 @@ class MemoryWatch:
 
     def check(self) -> None:
         store, pressure = self._store, self._pressure
-        self._account.set(store.memory_bytes + store.cached_bytes + self.pending_bytes)
+        self._account.set(store.memory_bytes + store.overhead_bytes() + store.cached_bytes + self.pending_bytes)
         if pressure.paused:
             if not store.memory_is_short() and self.pending_bytes < self.pending_bytes_max // 2:
                 pressure.set(False)

@@ -94,11 +94,11 @@ def run_forked_node(control: socket.socket, log: Path, settings: Settings, fault
         os._exit(code)
 
 
-async def _run_node(commands: Commands, config: NodeConfig, on_ready: Any, serve_admin: Any) -> int:
+async def _run_node(commands: Commands, config: NodeConfig, on_ready: Any, serve_admin: Any, on_budget: Any) -> int:
     logs.logger(logs.SERVER).warning("This node was started by chronik.testing: its tests can inject faults")
 
     def ready() -> None:
         on_ready()
         commands.ready()
 
-    return await run_node(config, ready, None, commands.listening)
+    return await run_node(config, ready, None, on_budget, commands.listening)

@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchTopic
 from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic
+from broker.protocol._generated.offset_commit import OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -23,15 +25,21 @@ RECOMPRESSED: Final = "recompressed"
 MEGABYTES: Final = 50
 PIECE_BYTES: Final = 1 << 18
 _GZIP: Final = 1
+_WIDE_NAME: Final = "\N{GRINNING FACE}".zfill(32_000).encode()
+"""Takes 128 KB as a string of Python."""
 
 
 class Wave(NamedTuple):
-    """Each connection sends `frame` again and again. It sleeps for `pause_s` before each piece of the response."""
+    """Each connection sends `frame` again and again. It sleeps for `pause_s` before each piece of the response.
+
+    `leaves`: it disconnects instead of reading, and connects again at once.
+    """
 
     name: str
     frame: bytes
     pause_s: float = 0.0
     connections: int = 40
+    leaves: bool = False
 
 
 def _batch(size_bytes: int, codec: int = 0) -> bytes:
@@ -54,6 +62,14 @@ def _repeated(frame: bytes, times: int) -> bytes:
     return struct.pack(">i", len(body)) + body
 
 
+def _queued() -> bytes:
+    """Requests that wait in the coordinators of several groups, and one that waits to be split."""
+    topic = OffsetCommitRequestTopic(name=LARGE, partitions=[OffsetCommitRequestPartition()])
+    commits = [OffsetCommitRequest(group_id=f"left-{number}", generation_id_or_member_epoch=-1, topics=[topic]) for number in range(3)]
+    metadata = MetadataRequest(topics=[MetadataRequestTopic(name=LARGE)] * 1_000)
+    return b"".join(Typed(request, 5, _WIDE_NAME).frame(1) for request in (*commits, metadata))
+
+
 def waves(large: int, recompressed: int) -> Iterator[Wave]:
     """The arguments are the partitions of these topics that the attacked node leads."""
     yield Wave("large responses that nobody reads", _fetch(large), 1e9)
@@ -65,6 +81,7 @@ def waves(large: int, recompressed: int) -> Iterator[Wave]:
     yield Wave("a Fetch of 16 MB", _repeated(_fetch(large), 1_000_000))
     offsets = ListOffsetsTopic(name=LARGE, partitions=[ListOffsetsPartition(partition_index=large, timestamp=-1)])
     yield Wave("a ListOffsets of 8 MB", _repeated(Typed(ListOffsetsRequest(replica_id=-1, topics=[offsets]), 5).frame(1), 500_000))
+    yield Wave("long names from clients that leave", _queued(), leaves=True)
     yield Wave("highly compressed batches", Typed(_produce(recompressed, {RECOMPRESSED: _batch(30 << 20, _GZIP) * 40}), 7).frame(1))
 
 
@@ -78,6 +95,9 @@ async def _repeat(port: int, wave: Wave, outcomes: Counter[str]) -> None:
                     writer.write(frame[start : start + PIECE_BYTES])
                     await writer.drain()
                 outcomes["sent"] += 1
+                if wave.leaves:
+                    await asyncio.sleep(0.02)
+                    break
                 (size,) = struct.unpack(">i", await reader.readexactly(4))
                 for start in range(0, size, PIECE_BYTES):
                     await asyncio.sleep(wave.pause_s)
@@ -87,7 +107,7 @@ async def _repeat(port: int, wave: Wave, outcomes: Counter[str]) -> None:
             outcomes["closed by the node"] += 1
         finally:
             writer.transport.abort()
-        await asyncio.sleep(1)
+        await asyncio.sleep(0 if wave.leaves else 1)
 
 
 async def _send(port: int, wave: Wave, seconds: float) -> Counter[str]:

@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, wait
 from multiprocessing import active_children, get_context
 from pathlib import Path
 from typing import NamedTuple
@@ -45,6 +45,7 @@ REQUEST_MS_MAX = 50
 LATENCY_FACTOR_MAX = 3.0
 QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
+PROGRESS_SECONDS = 60
 ENVIRONMENT = {
     "CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES": str(BUDGET_BYTES),
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3",
@@ -208,7 +209,12 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
     measures_latency = plan.quiet_seconds >= QUIET_SECONDS
     failure: BaseException | None = None
     with ProcessPoolExecutor(1, get_context("spawn"), _lower_priority, (measures_latency,)) as process:
-        attack = process.submit(_run, attack, plan).result()
+        running = process.submit(_run, attack, plan)
+        while wait([running], PROGRESS_SECONDS).not_done:
+            now = time.monotonic()
+            factor = honest.p99(now - PROGRESS_SECONDS, now) / (honest.p99(quiet, start) or 1)
+            print(f"  {now - start:.0f} s: the honest p99 of the last {PROGRESS_SECONDS} s is {factor:.1f} times its quiet value", flush=True)
+        attack = running.result()
         end = time.monotonic()
         shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
         found = watch.growth()

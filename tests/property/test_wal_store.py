@@ -27,7 +27,7 @@ SETTINGS = WalSettings(
     segment_piece_bytes_max=8 << 10,
     buffer_bytes=8 << 10,
     cache_bytes=4 << 10,
-    cached_entry_bytes=0,
+    entry_overhead_bytes=0,
     reserve_bytes=64 << 10,
 )
 GROUPS = [group_id(bytes([7]) * 15 + bytes([i]), i) for i in range(3)]
@@ -388,13 +388,13 @@ class WalMachine(RuleBasedStateMachine):
                             assert at_offset.entries[0].index == index
                     assert got[0].payload() == entry.payload()
         self.check_start()
-        unwritten = sum(
+        unwritten = [
             entry.size
             for log in self.store.groups.values()
             for entry in log.memory_entries
             if log.reset_pending or entry.index > log.durable.segments.written_index
-        )
-        assert self.store.memory_bytes == unwritten
+        ]
+        assert (self.store.memory_bytes, self.store.memory_entries) == (sum(unwritten), len(unwritten))
 
 
 def model_from(first: int) -> Model:

@@ -48,7 +48,7 @@ TINY = WalSettings(
     segment_bytes=32 << 10,
     buffer_bytes=4 << 10,
     cache_bytes=16 << 10,
-    cached_entry_bytes=0,
+    entry_overhead_bytes=0,
     reserve_bytes=80 << 10,
 )
 """60 KiB of journal, so that files are reused and checkpoints are written all the time."""

@@ -11,7 +11,7 @@ member gets its assignment. So no two members ever own a partition in the same g
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Hashable, Mapping
 from enum import StrEnum
 
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Member, Protocol, SyncResult
@@ -45,6 +45,7 @@ class Group:
 
     `pending`: member ids that clients have received but not used yet. `round`: number of the rebalance; timers of earlier rebalances have no effect.
     `delaying`: the group is new and waits for more members (group.initial.rebalance.delay.ms), even if all known members have joined.
+    `timers`: functions that cancel its timers, by member, pending member id or purpose. A timer would keep what has left until its time.
     """
 
     __slots__ = (
@@ -60,6 +61,7 @@ class Group:
         "round",
         "state",
         "statics",
+        "timers",
         "unsynced",
     )
 
@@ -77,6 +79,7 @@ class Group:
         self.delaying = False
         self.newcomers = False  # a member has joined since the initial delay was last extended
         self.round = 0
+        self.timers: dict[Hashable, Callable[[], object]] = {}
 
     @staticmethod
     def stored(group_id: str, stored: StoredGroup) -> Group:
@@ -108,7 +111,16 @@ class Group:
         if self.leader is None:
             self.leader = member.member_id
 
+    def cancel_timer(self, key: Hashable) -> None:
+        if (cancel := self.timers.pop(key, None)) is not None:
+            cancel()
+
+    def remove_pending(self, member_id: str) -> None:
+        self.pending.discard(member_id)
+        self.cancel_timer(member_id)
+
     def remove(self, member: Member) -> None:
+        self.cancel_timer(member)
         del self.members[member.member_id]
         if member.instance_id is not None and self.statics.get(member.instance_id) == member.member_id:
             del self.statics[member.instance_id]

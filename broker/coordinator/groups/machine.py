@@ -22,6 +22,8 @@ from broker.coordinator.runtime.machine import Applied, Outcome
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.errors import ErrorCode, KafkaError
+from broker.io.timer_wheel import TimerWheel
+from broker.memory import text_bytes
 from raft.api import Clock
 from wal.errors import InvariantError, check
 
@@ -30,6 +32,8 @@ _NOT_NOW = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
 GROUPS_PER_TURN = 200
 STATE_BYTES_MAX = 24 * 1024 * 1024
 """Size of a partition's state from which on no new offsets are accepted. Replicas cannot be rebuilt with more than 32 MiB."""
+USUAL_NAME_BYTES, USUAL_ASSIGNMENT_BYTES = 100, 1_000
+"""Known groups within these sizes can rebalance while the stored state is at its limit."""
 TIMER_RETRY_MS = 200
 """Delay before retrying a timer that fired while the leader's lease was not valid."""
 
@@ -61,7 +65,7 @@ class GroupDescription(NamedTuple):
 class GroupsMachine:
     """One per partition of `__consumer_offsets` on this node, whether it leads or not. Invariant: `rebalancer.groups` is empty while not leading."""
 
-    __slots__ = ("_clock", "_config", "_leadership", "_shard", "_wall_time_ms", "offsets", "rebalancer", "state")
+    __slots__ = ("_clock", "_config", "_leadership", "_shard", "_timers", "_wall_time_ms", "offsets", "rebalancer", "state")
 
     def __init__(
         self,
@@ -75,6 +79,7 @@ class GroupsMachine:
         """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`."""
         self._config = config
         self._clock = clock
+        self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
@@ -164,31 +169,47 @@ class GroupsMachine:
 
         self.shard.submit(group_id, run, done, failed, shared=True)
 
-    def _later(self, delay_ms: int, group_id: str, action: Action) -> None:
-        leadership = self._leadership
+    def _later(self, delay_ms: int, group_id: str, action: Action) -> Callable[[], object]:
+        fire = partial(self._fire, self._leadership, group_id, action)
+        return partial(self._timers.add(delay_ms, fire).pop, fire, None)
 
+    def _fire(self, leadership: int, group_id: str, action: Action) -> None:
         def again(error: KafkaError) -> None:
             if self._leadership == leadership and error.code in _NOT_NOW:
-                self._clock.call_later(TIMER_RETRY_MS, fire)
+                self._clock.call_later(TIMER_RETRY_MS, partial(self._fire, leadership, group_id, action))
 
-        def fire() -> None:
-            if self._leadership == leadership:
-                self._submit(group_id, action, again)
-
-        self._clock.call_later(delay_ms, fire)
+        if self._leadership == leadership:
+            self._submit(group_id, action, again)
 
     def join(self, request: JoinRequest, done: JoinDone) -> None:
-        self._submit(request.group_id, lambda: self.rebalancer.join(request, done), lambda error: done(JoinResult(error.code, request.member_id)))
+        def action() -> Step | None:
+            self.offsets.check_room(request.group_id, text_bytes(request.protocol_type) - USUAL_NAME_BYTES)
+            return self.rebalancer.join(request, done)
+
+        self._submit(request.group_id, action, lambda error: done(JoinResult(error.code, request.member_id)))
 
     def sync(self, request: SyncRequest, done: SyncDone) -> None:
-        self._submit(request.group_id, lambda: self.rebalancer.sync(request, done), lambda error: done(SyncResult(error.code)))
+        def action() -> Step | None:
+            if request.assignments and (group := self.rebalancer.groups.get(request.group_id)) is not None:
+                stored = self._stored(request.group_id)
+                before = sum(len(member.assignment) for member in stored.members) if stored is not None else 0
+                granted = max(before, USUAL_ASSIGNMENT_BYTES * len(group.members))
+                self.offsets.check_room(request.group_id, sum(map(len, request.assignments.values())) - granted)
+            return self.rebalancer.sync(request, done)
+
+        self._submit(request.group_id, action, lambda error: done(SyncResult(error.code)))
 
     def heartbeat(self, group_id: str, generation_id: int, member_id: str, instance_id: str | None, done: Callable[[ErrorCode], None]) -> None:
+        def failed(error: KafkaError) -> None:
+            if error.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # the client gets no error, so it does not retry
+                self.rebalancer.keep_alive(group_id, member_id)
+            done(error.code)
+
         self.shard.submit(
             group_id,
             lambda: Outcome(self.rebalancer.heartbeat(group_id, generation_id, member_id, instance_id)),
             done,
-            lambda error: done(error.code),
+            failed,
             shared=True,
         )
 
@@ -208,7 +229,7 @@ class GroupsMachine:
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
             outcome = self.offsets.commit(request, self._wall_time_ms())
             if request.member_id and not request.transactional:
-                self.rebalancer.on_commit(request.group_id, request.member_id)
+                self.rebalancer.keep_alive(request.group_id, request.member_id)
             return outcome
 
         self.shard.submit(request.group_id, run, done, failed, shared=True)
@@ -230,7 +251,7 @@ class GroupsMachine:
 
     def delete_group(self, group_id: str, done: Callable[[None], None], failed: Failed) -> None:
         def deleted(response: None) -> None:
-            self.rebalancer.groups.pop(group_id, None)
+            self.rebalancer.drop(group_id)
             done(response)
 
         self.shard.submit(group_id, lambda: self.offsets.delete_group(group_id), deleted, failed)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from broker.coordinator.groups.records import StoredMember
 from broker.errors import ErrorCode
+from broker.memory import text_bytes
 
 MEMBER_BYTES = 2_000
 _PROTOCOL_BYTES = 200
@@ -72,7 +73,6 @@ class Member:
         "client_host",
         "client_id",
         "expires_ms",
-        "has_timer",
         "instance_id",
         "is_new",
         "joining",
@@ -95,7 +95,6 @@ class Member:
         self.joining: JoinDone | None = None
         self.syncing: SyncDone | None = None
         self.expires_ms = 0
-        self.has_timer = False  # its session timer is running
         self.is_new = False
 
     @staticmethod
@@ -168,5 +167,5 @@ class Member:
 
 def size_of(one: JoinRequest | Member) -> int:
     """Approximate memory of a member."""
-    names = len(one.member_id) + len(one.client_id) + len(one.instance_id or "")
-    return MEMBER_BYTES + names + sum(_PROTOCOL_BYTES + len(offered.name) + len(offered.metadata) for offered in one.protocols)
+    names = text_bytes(one.member_id) + text_bytes(one.client_id) + text_bytes(one.instance_id)
+    return MEMBER_BYTES + names + sum(_PROTOCOL_BYTES + text_bytes(offered.name) + len(offered.metadata) for offered in one.protocols)

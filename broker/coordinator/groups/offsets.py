@@ -21,6 +21,7 @@ from broker.coordinator.runtime.limits import STRING_BYTES_MAX, check_storable
 from broker.coordinator.runtime.machine import NO_PRODUCER, Outcome, Write
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import text_bytes
 
 FIRST_VERSION_GROUP_ID_NOT_FOUND = 9
 TopicPartition = tuple[str, int]
@@ -85,7 +86,7 @@ class OffsetManager:
         new_bytes = 0
         for (topic, partition), value in request.offsets.items():
             known = entry.offset(topic, partition) if entry is not None else None
-            if known is None or len(known.metadata) < len(value.metadata):
+            if known is None or text_bytes(known.metadata) < text_bytes(value.metadata):
                 new_bytes += size_of(value)
             if len(value.metadata.encode()) > metadata_bytes_max:
                 errors[topic, partition] = ErrorCode.OFFSET_METADATA_TOO_LARGE
@@ -94,9 +95,15 @@ class OffsetManager:
             if value.commit_timestamp_ms < 0:
                 value = value._replace(commit_timestamp_ms=now_ms)
             records.append(offset_record(OffsetKey(request.group_id, topic, partition), value))
-        if new_bytes and not (self._has_room(entry is None) and self._limit.admits(new_bytes + len(request.group_id))):
+        if new_bytes and not (self._has_room(entry is None) and self._limit.admits(new_bytes + text_bytes(request.group_id))):
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the stored offsets of all groups have reached their limit; delete unused groups")
         return Outcome(errors, records, request.producer)
+
+    def check_room(self, group_id: str, more_bytes: int) -> None:
+        """Raise KafkaError if the record of a group may not grow. It shares the limits of the offsets."""
+        new = group_id not in self._state.entries
+        if (new or more_bytes > 0) and not (self._has_room(new) and self._state.size_bytes + more_bytes <= self._limit.limit_bytes):
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the stored state of all groups has reached its limit; delete unused groups")
 
     def _check_membership(self, request: CommitRequest) -> None:
         """Raise KafkaError unless the commit comes from a member of the current generation, or the group has no members."""

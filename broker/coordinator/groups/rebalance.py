@@ -6,7 +6,7 @@ the leader's own state, sends responses, and returns a Step if a record must be 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import NamedTuple
 
 from broker.coordinator.groups.config import GroupConfig
@@ -17,6 +17,7 @@ from broker.coordinator.runtime.limits import check_storable
 from broker.coordinator.runtime.machine import OPERATION_BYTES_MAX, Write
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import text_bytes
 from raft.api import Clock
 
 NEW_MEMBER_TIMEOUT_MS = 300_000
@@ -30,6 +31,8 @@ MEMBER_ID_PREFIX_MAX = 255
 """How many characters of the client's name the member id contains."""
 ABSENT_CHECK_MS_MIN = 100
 """Shortest interval between checks while all members are absent. Clients may request a rebalance timeout of 0."""
+_PHASE, _RETRY = range(2)
+"""Keys of a group's own timers: the end of the current phase of a rebalance, and a new rebalance after a failed write."""
 
 
 class Step(NamedTuple):
@@ -45,12 +48,13 @@ Action = Callable[[], Step | None]
 
 class GroupContext(NamedTuple):
     """Services of the coordinator. `wall_time_ms` is stored in records, for retention. `new_id` returns a unique id. `later(delay_ms, group id,
-    action)` runs an operation after a delay, unless leadership is lost first. `memory` limits the members of all groups of the node."""
+    action)` runs an operation after a delay, unless leadership is lost first, and returns the function that cancels it. `memory` limits the members
+    of all groups of the node."""
 
     clock: Clock
     wall_time_ms: Callable[[], int]
     new_id: Callable[[], str]
-    later: Callable[[int, str, Action], None]
+    later: Callable[[int, str, Action], Callable[[], object]]
     memory: SizeLimit
 
 
@@ -88,12 +92,21 @@ class Rebalancer:
     def members_bytes(self) -> int:
         """Approximate memory of all members, and of member ids that are not used yet."""
         groups = self.groups.values()
-        return sum(MEMBER_BYTES * len(group.pending) + sum(map(size_of, group.members.values())) for group in groups)
+        return sum(_names_bytes(group) + MEMBER_BYTES * len(group.pending) + sum(map(size_of, group.members.values())) for group in groups)
+
+    def drop(self, group_id: str) -> None:
+        """Forget a group and cancel its timers. Its stored record stays."""
+        group = self.groups.pop(group_id, None)
+        if group is not None:
+            for key in list(group.timers):
+                group.cancel_timer(key)
 
     def depose(self) -> None:
         """Drop all groups when leadership is lost. Waiting members get NOT_COORDINATOR."""
-        groups, self.groups = self.groups, {}
-        for group in groups.values():
+        groups = list(self.groups.values())
+        for group in groups:
+            self.drop(group.group_id)
+        for group in groups:
             for member in group.members.values():
                 member.fail_waiting(ErrorCode.NOT_COORDINATOR)
 
@@ -110,13 +123,15 @@ class Rebalancer:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
         return group
 
-    def _later(self, delay_ms: int, group: Group, action: Action) -> None:
-        """Run `action` after a delay, unless `group` was deleted meanwhile. A new group of the same name is a different object."""
-        self._context.later(delay_ms, group.group_id, lambda: action() if self.groups.get(group.group_id) is group else None)
+    def _later(self, delay_ms: int, group: Group, key: Hashable, action: Action) -> None:
+        """Replace the timer `key`. The group may be deleted while `action` waits for its turn; a new one of the same name is a different object."""
+        group.cancel_timer(key)
+        group.timers[key] = self._context.later(delay_ms, group.group_id, lambda: action() if self.groups.get(group.group_id) is group else None)
 
     def restore(self, group_id: str) -> None:
         """Reset a group to its stored record after an operation failed halfway. Waiting members get NOT_COORDINATOR and join again."""
-        group = self.groups.pop(group_id, None)
+        group = self.groups.get(group_id)
+        self.drop(group_id)
         stored = self._stored(group_id)
         if stored is not None:
             self.take_over(group_id, stored)
@@ -140,7 +155,7 @@ class Rebalancer:
         if not group.accepts(request):
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         known = group.members.get(request.member_id)
-        more_bytes = size_of(request) - (size_of(known) if known is not None else 0)
+        more_bytes = size_of(request) - (size_of(known) if known is not None else 0) + (0 if group.members else _names_bytes(request))
         if more_bytes > 0 and not self._context.memory.admits(more_bytes):
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the members of all groups take too much memory; try again later")
         if not request.member_id:
@@ -168,21 +183,21 @@ class Rebalancer:
             raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED)
         self.groups[group.group_id] = group
         group.pending.add(member_id)
-        self._later(min(request.session_timeout_ms, PENDING_MS_MAX), group, lambda: self._forget_pending(group, member_id))
+        self._later(min(request.session_timeout_ms, PENDING_MS_MAX), group, member_id, lambda: self._forget_pending(group, member_id))
         done(JoinResult(ErrorCode.MEMBER_ID_REQUIRED, member_id))
         return None
 
     def _forget_pending(self, group: Group, member_id: str) -> Step | None:
         if member_id not in group.pending:
             return None
-        group.pending.discard(member_id)
+        group.remove_pending(member_id)
         return self._after_departure(group, False)
 
     def _join_again(self, group: Group, request: JoinRequest, done: JoinDone) -> Step | None:
         if request.member_id in group.pending:
             if request.instance_id is not None:
                 raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
-            group.pending.discard(request.member_id)
+            group.remove_pending(request.member_id)
             return self._add(group, request.member_id, request, done)
         member = group.check_member(request.member_id, request.instance_id)
         same = member.protocols == tuple(request.protocols)
@@ -273,7 +288,7 @@ class Rebalancer:
 
     def _complete_later(self, group: Group, timeout_ms: int) -> None:
         number = group.round
-        self._later(timeout_ms, group, lambda: self._complete(group) if group.round == number else None)
+        self._later(timeout_ms, group, _PHASE, lambda: self._complete(group) if group.round == number else None)
 
     def _delay(self, group: Group, number: int, delay_ms: int, left_ms: int) -> None:
         """Wait before the first rebalance of a new group. Each join extends the delay, up to the rebalance timeout."""
@@ -288,7 +303,7 @@ class Rebalancer:
                 return None
             return self._complete(group)
 
-        self._later(delay_ms, group, after_new_id)
+        self._later(delay_ms, group, _PHASE, after_new_id)
 
     def _maybe_complete(self, group: Group) -> Step | None:
         ready = group.state is GroupState.PREPARING and group.all_joined and not (group.delaying and group.members)
@@ -312,7 +327,7 @@ class Rebalancer:
             self._extend_session(group, member)
             member.answer_join(group.join_result(member))
         number = group.round
-        self._later(group.rebalance_timeout_ms(), group, lambda: self._expire_syncs(group) if group.round == number else None)
+        self._later(group.rebalance_timeout_ms(), group, _PHASE, lambda: self._expire_syncs(group) if group.round == number else None)
         return None
 
     def _store_empty(self, group: Group) -> Step:
@@ -320,7 +335,7 @@ class Rebalancer:
             """The group is empty, whether this was stored or not. A coordinator that finds the old record waits until its members' sessions
             expire."""
             if self.groups.get(group.group_id) is group and not group.members and not group.pending:
-                del self.groups[group.group_id]
+                self.drop(group.group_id)
 
         return Step((group_record(group.group_id, group.to_store({}, self._context.wall_time_ms())),), settled, settled)
 
@@ -371,7 +386,7 @@ class Rebalancer:
                 return  # no longer the coordinator; all members have their response
             for member in group.members.values():
                 member.answer_sync(SyncResult(error.code))
-            self._later(0, group, lambda: self._prepare(group) if group.state is GroupState.COMPLETING else None)
+            self._later(0, group, _RETRY, lambda: self._prepare(group) if group.state is GroupState.COMPLETING else None)
 
         return Step((group_record(group.group_id, group.to_store(given, self._context.wall_time_ms())),), applied, lost)
 
@@ -383,8 +398,8 @@ class Rebalancer:
         self._extend_session(group, member)
         return ErrorCode.REBALANCE_IN_PROGRESS if group.state is GroupState.PREPARING else ErrorCode.NONE
 
-    def on_commit(self, group_id: str, member_id: str) -> None:
-        """Extend the member's session after an offset commit, as after a heartbeat."""
+    def keep_alive(self, group_id: str, member_id: str) -> None:
+        """Extend the member's session after an offset commit, or after a heartbeat that could not be handled."""
         group = self.groups.get(group_id)
         member = group.members.get(member_id) if group is not None else None
         if group is not None and member is not None:
@@ -393,8 +408,7 @@ class Rebalancer:
     def _extend_session(self, group: Group, member: Member) -> None:
         timeout_ms = max(member.session_timeout_ms, NEW_MEMBER_TIMEOUT_MS) if member.is_new else member.session_timeout_ms
         member.expires_ms = self._context.clock.now_ms() + timeout_ms
-        if not member.has_timer:
-            member.has_timer = True
+        if member not in group.timers:
             self._watch(group, member, member.session_timeout_ms)
 
     def _watch(self, group: Group, member: Member, delay_ms: int) -> None:
@@ -410,7 +424,7 @@ class Rebalancer:
             self._remove(group, member, ErrorCode.UNKNOWN_MEMBER_ID)
             return self._after_departure(group, True)
 
-        self._later(delay_ms, group, look)
+        self._later(delay_ms, group, member, look)
 
     def leave(self, group_id: str, identities: Sequence[tuple[str, str | None]]) -> tuple[list[ErrorCode], Step | None]:
         """`identities` = (member id, instance id) of the leaving members. An administrator removes a static member with its instance id and an empty
@@ -422,7 +436,7 @@ class Rebalancer:
         departed = member_left = False
         for member_id, instance_id in identities:
             if instance_id is None and member_id in group.pending:
-                group.pending.discard(member_id)
+                group.remove_pending(member_id)
             else:
                 try:
                     member = group.check_member(member_id or group.statics.get(instance_id or "", ""), instance_id)
@@ -446,8 +460,12 @@ class Rebalancer:
         if group.state is not GroupState.EMPTY:
             return self._prepare(group) if member_left else None
         if not group.pending:
-            self.groups.pop(group.group_id, None)
+            self.drop(group.group_id)
         return None
+
+
+def _names_bytes(group: Group | JoinRequest) -> int:
+    return text_bytes(group.group_id) + text_bytes(group.protocol_type)
 
 
 def _check_sizes(group: Group, request: JoinRequest) -> None:

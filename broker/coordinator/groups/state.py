@@ -23,6 +23,7 @@ from broker.coordinator.groups.records import (
     decode_offset,
 )
 from broker.coordinator.runtime.machine import Applied
+from broker.memory import text_bytes
 from wal.errors import DamageError
 
 log = logging.getLogger("chronik_cluster")
@@ -41,11 +42,16 @@ _decoder = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, StoredGroup | None
 
 def size_of(offset: StoredOffset | None) -> int:
     """Approximate size of an offset in the captured state."""
-    return _OFFSET_BYTES + len(offset.metadata) if offset is not None else 0
+    return _OFFSET_BYTES + text_bytes(offset.metadata) if offset is not None else 0
 
 
 def _size_of_group(group: StoredGroup | None) -> int:
-    return sum(_MEMBER_BYTES + len(one.subscription) + len(one.assignment) for one in group.members) if group is not None else 0
+    if group is None:
+        return 0
+    members = (
+        _MEMBER_BYTES + text_bytes(one.client_id) + text_bytes(one.instance_id) + len(one.subscription) + len(one.assignment) for one in group.members
+    )
+    return text_bytes(group.protocol_type) + text_bytes(group.protocol) + sum(members)
 
 
 class GroupEntry:
@@ -160,7 +166,7 @@ class GroupsState:
         entry = self.entries.get(group_id)
         if entry is None:
             entry = self.entries[group_id] = GroupEntry()
-            self.size_bytes += len(group_id)
+            self.size_bytes += text_bytes(group_id)
         self.size_bytes -= entry.size_bytes
         entry.encoded = None
         return entry
@@ -168,7 +174,7 @@ class GroupsState:
     def _end(self, group_id: str, entry: GroupEntry) -> None:
         self.size_bytes += entry.size_bytes
         if entry.vacant:
-            self.size_bytes -= len(group_id)
+            self.size_bytes -= text_bytes(group_id)
             del self.entries[group_id]
 
     def _replay_group(self, group_id: str, group: StoredGroup | None) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
+from broker.coordinator.runtime.backlog import Backlog
 from broker.coordinator.runtime.limits import check_storable
 from broker.coordinator.runtime.machine import Machine, WallTime
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.coordinator.runtime.shard import Shard
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
 from raft.api import Clock
 
@@ -23,7 +25,7 @@ reserved for known names, so that a client that uses ever more names does not st
 class Coordinators(Generic[M]):
     """All coordinators of one kind on this node. Invariant: one shard per open replica of the topic."""
 
-    __slots__ = ("_attach", "_clock", "_image", "_make", "_shards", "_wall_time_ms", "stored_bytes_max", "topic")
+    __slots__ = ("_attach", "_backlog", "_clock", "_image", "_make", "_shards", "_wall_time_ms", "stored_bytes_max", "topic")
 
     def __init__(
         self,
@@ -37,6 +39,7 @@ class Coordinators(Generic[M]):
         """`make` creates the state machine of a new shard. `attach` gives the machine its shard, so that it can submit operations."""
         self.topic = topic
         self.stored_bytes_max = STORED_BYTES_MAX
+        self._backlog = Backlog()
         self._make = make
         self._attach = attach
         self._image = image
@@ -47,7 +50,7 @@ class Coordinators(Generic[M]):
     def observe(self, partition: int) -> Shard:
         """Create the shard of a replica that is being opened. It replaces the shard of a deleted topic."""
         machine = self._make()
-        shard = self._shards[partition] = Shard(partition, machine, self._clock, self._wall_time_ms)
+        shard = self._shards[partition] = Shard(partition, machine, self._clock, self._wall_time_ms, self._backlog)
         self._attach(machine, shard)
         return shard
 
@@ -75,9 +78,13 @@ class Coordinators(Generic[M]):
         """Size of the stored state on this node."""
         return sum(shard.machine.memory_bytes for shard in self._shards.values())
 
-    def fit_to_budget(self, budget_bytes: int) -> None:
-        """Limit the stored state to half the size of the node's memory budget. A small node could otherwise be filled until it no longer starts."""
-        self.stored_bytes_max = min(STORED_BYTES_MAX, budget_bytes // 2)
+    def fit_to_budget(self, budget: MemoryBudget, account: str) -> None:
+        """Limit the stored state to half the size of the node's memory budget. A small node could otherwise be filled until it no longer starts.
+
+        `account`: for waiting operations.
+        """
+        self.stored_bytes_max = min(STORED_BYTES_MAX, budget.limit_bytes // 2)
+        self._backlog.count_against(budget, account)
 
     def has_room(self, new: bool) -> bool:
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""

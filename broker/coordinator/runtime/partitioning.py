@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 
+
+@lru_cache(16)  # the longest name takes 3 ms, and each part of a large request repeats it
 def java_hash(text: str) -> int:
     """Java's `String.hashCode`: a polynomial in 31 over the UTF-16 units, as a signed 32-bit number."""
     value = 0

@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from broker.coordinator.runtime.backlog import Backlog, operation_bytes
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
 from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult
@@ -41,8 +42,6 @@ APPENDED_TOGETHER_MAX = 200
 """Operations that are written together, and get their responses in the same turn of the event loop."""
 RUN_PER_TURN = 50
 """Waiting operations of a key that run in one turn of the event loop."""
-WAITING_MAX = 100_000
-"""Limit of waiting operations per partition. Further operations fail with a retriable error."""
 REPLICAS_WAIT_MS = 2_500
 """An append that is committed but not on min.insync.replicas fails after one to two of these intervals (Kafka: offsets.commit.timeout.ms, 5 s)."""
 _RECORD_OVERHEAD_BYTES = 32
@@ -57,6 +56,7 @@ class _Operation(NamedTuple):
     done: Callable[[Any], None]
     failed: Callable[[KafkaError], None]
     shared: bool
+    size_bytes: int
 
 
 class _Gathered(NamedTuple):
@@ -96,13 +96,14 @@ class Shard:
         "_log",
         "_scheduled",
         "_timer_set",
-        "_waiting",
         "_wall_time_ms",
+        "backlog",
         "index",
         "machine",
     )
 
-    def __init__(self, index: int, machine: Machine, clock: Clock, wall_time_ms: WallTime) -> None:
+    def __init__(self, index: int, machine: Machine, clock: Clock, wall_time_ms: WallTime, backlog: Backlog | None = None) -> None:
+        self.backlog = backlog or Backlog()
         self.index = index
         self.machine = machine
         self._clock = clock
@@ -112,7 +113,6 @@ class Shard:
         self._locks: dict[str, _Lock] = {}
         self._gathered: deque[_Gathered] = deque()
         self._in_flight: list[_Gathered] = []
-        self._waiting = 0
         self._scheduled = False
         self._timer_set = False
 
@@ -156,11 +156,12 @@ class Shard:
             self.machine.lead(self._log.leader_epoch if self._log is not None else 0)
             return
         never_written = [item.operation for item in self._gathered]
+        records_bytes = sum(item.size for item in self._gathered)
         for lock in self._locks.values():
             never_written.extend(lock.queue)
         self._locks.clear()
         self._gathered.clear()
-        self._waiting = 0
+        self.backlog.memory.add(-sum(operation.size_bytes for operation in never_written) - records_bytes)
         self.machine.depose()
         for operation in never_written:
             self._fail(operation, KafkaError(ErrorCode.NOT_COORDINATOR, "this broker is no longer the coordinator; nothing was written"))
@@ -196,15 +197,15 @@ class Shard:
         if error is not ErrorCode.NONE:
             failed(KafkaError(error))
             return
-        operation = _Operation(key, run, done, failed, shared)
+        operation = _Operation(key, run, done, failed, shared, operation_bytes(key))
         lock = self._locks.get(key)
+        if not self.backlog.admits(operation.size_bytes, lock.writing + len(lock.queue) if lock is not None else 0):
+            failed(KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "too many requests are waiting for the coordinators of this broker; try again"))
+            return
         if lock is None:
             lock = self._locks[key] = _Lock()
         elif lock.draining or lock.queue or not lock.admits(shared):
-            if self._waiting >= WAITING_MAX:
-                failed(KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "too many requests are waiting for this coordinator; try again"))
-                return
-            self._waiting += 1
+            self.backlog.memory.add(operation.size_bytes)
             lock.queue.append(operation)
             return
         lock.draining = True
@@ -226,6 +227,7 @@ class Shard:
         if not outcome.records:
             self._finish(operation, outcome.response)
             return
+        self.backlog.memory.add(operation.size_bytes + size)
         lock.writing += 1
         lock.exclusive = not operation.shared or outcome.exclusive
         self._gathered.append(_Gathered(operation, outcome, size))
@@ -260,7 +262,7 @@ class Shard:
         for _ in range(RUN_PER_TURN):
             if not self._may_run(lock):
                 break
-            self._waiting -= 1
+            self.backlog.memory.add(-lock.queue[0].size_bytes)
             self._run(lock, lock.queue.popleft())
         if self._locks.get(key) is not lock:
             return  # leadership was lost, which has ended all operations
@@ -353,7 +355,8 @@ class Shard:
 
     def _settle(self, item: _Gathered, error: KafkaError | None) -> None:
         """Send the response of an operation whose records are applied, refused or lost, and run the operations that waited for it."""
-        operation, outcome, _ = item
+        operation, outcome, records_bytes = item
+        self.backlog.memory.add(-operation.size_bytes - records_bytes)
         lock = self._locks.get(operation.key)  # None: leadership was lost
         continues = lock is not None and lock.draining  # in the next turn of the event loop
         if lock is not None:

@@ -29,6 +29,7 @@ from broker.coordinator.transactions.state import (
     TransactionState,
 )
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import text_bytes
 from wal.errors import DamageError, check
 
 R = TypeVar("R")
@@ -130,7 +131,7 @@ class TransactionMachine:
         """Add a transaction to the sizes, or with `change` -1 subtract it."""
         value = self._values.get(transactional_id)
         if value is not None:
-            size = len(transactional_id) + len(value)
+            size = text_bytes(transactional_id) + len(value)
             self.size_bytes += change * size
             self.memory_bytes += change * (_TRANSACTION_BYTES + 2 * size + _PARTITION_BYTES * len(self.transactions[transactional_id].partitions))
 

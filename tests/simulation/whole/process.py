@@ -35,7 +35,7 @@ TINY = WalSettings(
     segment_piece_bytes_max=16 << 10,
     buffer_bytes=4 << 10,
     cache_bytes=16 << 10,
-    cached_entry_bytes=0,
+    entry_overhead_bytes=0,
     reserve_bytes=192 << 10,
 )
 """The journal is reused every few seconds, so that processes start from checkpoints of different ages."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from broker.memory import MemoryBudget
 from cli.allocator import CEILING_INTERVAL_S_MIN, MIB, Ceiling
 
 
 class Process:
     def __init__(self) -> None:
         self.used_mib = self.freed_mib = self.trims = 0
-        self.ceiling = Ceiling(300 * MIB, lambda: (self.used_mib + self.freed_mib) * MIB, self.trim)
+        self.budget = MemoryBudget(252 * MIB)  # the ceiling is at 300 MiB
+        self.ceiling = Ceiling(self.budget, lambda: (self.used_mib + self.freed_mib) * MIB, self.trim)
 
     def trim(self) -> None:
         self.freed_mib = 0
@@ -38,3 +40,22 @@ def test_a_process_that_needs_more_than_the_limit_is_left_alone_until_it_grows()
     for used_mib, trims in ((400, 1), (401, 1), (420, 2), (200, 2), (310, 3)):
         process.check(used_mib)
         assert process.trims == trims
+
+
+def test_memory_in_no_account_leaves_less_for_clients() -> None:
+    process = Process()
+    clients, other = process.budget.account("clients"), process.budget.account("other")
+    clients.set(150 * MIB)
+    process.check(80 + 150 + 50, 30)
+    assert other.used_bytes == 50 * MIB and process.budget.short
+    clients.set(0)
+    process.check(80 + 50, 150)
+    assert other.used_bytes == 50 * MIB, "freed memory does not count"
+    process.check(80 + 10)
+    assert other.used_bytes == 10 * MIB
+
+
+def test_memory_in_no_account_never_uses_up_the_budget() -> None:
+    process = Process()
+    process.check(2000)
+    assert process.budget.used_bytes == 63 * MIB

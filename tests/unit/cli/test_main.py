@@ -198,7 +198,7 @@ def settings(tmp_path, monkeypatch):
 async def test_sigterm_shuts_the_node_down(settings):
     stopped = []
 
-    async def run_node(config, on_ready, serve_admin):
+    async def run_node(config, on_ready, serve_admin, on_budget):
         on_ready()
         os.kill(os.getpid(), signal.SIGTERM)
         try:

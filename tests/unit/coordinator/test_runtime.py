@@ -7,6 +7,7 @@ import pytest
 from broker.coordinator.runtime.machine import Applied, LostError, Outcome, Write
 from broker.coordinator.runtime.shard import APPENDED_TOGETHER_MAX, RUN_PER_TURN, Shard
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import MemoryBudget
 from broker.records.reader import read_batches
 from tests.clock import ManualClock
 from tests.unit.coordinator.support import Replicas
@@ -320,3 +321,22 @@ def test_shared_operations_that_end_together_run_few_waiting_ones(world: World) 
             assert one_turn(world) <= RUN_PER_TURN
         ended = len(world.results)
     assert ended == 2_000
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("deposed", [False, True])
+def test_waiting_operations_are_limited_in_bytes_and_leave_room_for_other_keys(world: World, shared: bool, deposed: bool) -> None:
+    budget = MemoryBudget(8 << 20)
+    world.shards[world.leader].backlog.count_against(budget, "")
+    for _ in range(1_000):
+        world.write("flooded", b"", shared)
+        world.clock.turn()
+    assert set(world.results) == {(KafkaError, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)}
+    assert 0 < budget.used_bytes < 1 << 20
+    world.write("other", b"1")
+    if deposed:
+        world.fail_over(1)
+    while world.pending:
+        world.commit()
+    assert (b"1" in world.results) != deposed
+    assert len(world.results) == 1_001 and budget.used_bytes == 0

@@ -317,7 +317,7 @@ def test_new_transactional_ids_are_refused_when_all_together_take_too_much_memor
     client.init()
     one = world.replicated[TRANSACTIONS_TOPIC, 0]
     (machine,) = world.services[one.leader].coordinators.leading()
-    world.services[one.leader].coordinators.fit_to_budget(2 * (machine.memory_bytes + 1))
+    world.services[one.leader].coordinators.stored_bytes_max = machine.memory_bytes + 1
     assert client.ask(lambda service, done: service.init_producer("another", 60_000, None, done)).error is ErrorCode.POLICY_VIOLATION
     client.init()
     assert client.add(0) is ErrorCode.NONE, "known ids are used as before"

@@ -220,3 +220,24 @@ async def test_a_request_for_the_offsets_topic_creates_it_with_its_settings() ->
     await world.client().acall(request, MetadataResponse, 9)
     _, (topic,), _, _ = world.broker.controller.calls[0]
     assert topic.configs["cleanup.policy"] == "compact"
+
+
+async def test_many_requests_that_waited_for_leaders_are_answered_in_several_turns(world: World) -> None:
+    leaders = world.broker.leaders
+    group = world.broker.add_topic("new").partitions[0].group_id
+    leaders.known.pop(group, None)
+    leaders.silent.add(group)
+    clients = [world.client() for _ in range(200)]
+    for client in clients:
+        client.send(3, 9, ask("new").encode(9))
+        await asyncio.sleep(0)
+        world.clock.turn()
+    world.clock.jump(NEWS_WAIT_MS_MAX)
+    world.clock.turn()
+    await asyncio.sleep(0)
+    world.clock.one_turn()
+    assert 0 < sum(bool(client.transport.written) for client in clients) < len(clients) // 2
+    for _ in range(2 * len(clients)):
+        world.clock.advance(1)
+        await asyncio.sleep(0)
+    assert all(len(client.answers()) == 1 for client in clients)

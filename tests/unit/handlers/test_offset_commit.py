@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.errors import ErrorCode
+from broker.memory import MemoryBudget
 from broker.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
@@ -66,10 +67,10 @@ def test_another_broker_coordinates_the_group(groups: GroupWorld, client: Client
 
 def test_offsets_of_new_groups_are_refused_when_those_of_all_groups_take_too_much_memory(groups: GroupWorld, client: Client) -> None:
     """All partitions together: one client could otherwise fill the memory of every replica, also after a restart."""
-    fit_to_budget = groups.broker.coordination.groups.fit_to_budget
-    fit_to_budget(0)
+    coordinators = groups.broker.coordination.groups
+    coordinators.stored_bytes_max = 0
     assert commit(client) == ErrorCode.INVALID_COMMIT_OFFSET_SIZE
-    fit_to_budget(1 << 20)
+    coordinators.fit_to_budget(MemoryBudget(1 << 20), "")
     assert commit(client) == 0
-    fit_to_budget(0)
+    coordinators.fit_to_budget(MemoryBudget(100), "")
     assert commit(client, offset=8) == 0, "known offsets change as before"

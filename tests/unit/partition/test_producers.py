@@ -243,3 +243,12 @@ def test_active_producer_does_not_expire(leader: Replica) -> None:
     leader.partition.tick(leader.partition.config.producer_id_expiration_ms)
     leader.append(idempotent(1))
     assert [e.kind for e in leader.collect()] == [EntryKind.DATA]
+
+
+def test_ids_that_were_used_once_are_not_kept_until_the_next_check() -> None:
+    expiry = ProducerExpiry()
+    expiry.due(0, [1, 2], CHECK_INTERVAL_MS, 10)
+    expiry.mark_used(range(2, 100_000))
+    assert expiry.due(1, [1, 2, 3], CHECK_INTERVAL_MS, 10) == []
+    assert len(expiry._used) == 1
+    assert expiry.due(CHECK_INTERVAL_MS, [1, 2, 3], CHECK_INTERVAL_MS, 10) == [1]

@@ -62,3 +62,11 @@ def test_partitions_that_an_error_has_kept_from_their_visit_are_still_due() -> N
         node.visited(0)
     node.partitions[1].tick = tick
     assert node.visited(SWEEP_MS) == [1, 2]
+
+
+def test_a_small_memory_budget_lowers_the_limit_of_the_node() -> None:
+    node = Node(50_000, 50_000)
+    sweep = ProducerSweep(node.partitions, budget_bytes=12_000_000)
+    sweep.note_active(node.partitions.values())
+    list(sweep.run(0))
+    assert node.ticks == [(0, 5_000), (1, 5_000)]

@@ -13,6 +13,10 @@ from tests.clock import ManualClock
 class Store:
     def __init__(self) -> None:
         self.memory_bytes, self.memory_limit_bytes, self.cached_bytes = 0, 100, 0
+        self.overhead = 0
+
+    def overhead_bytes(self) -> int:
+        return self.overhead
 
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= 75
@@ -50,11 +54,11 @@ def test_producers_pause_while_too_many_batches_are_pending(store: Store) -> Non
     assert not pressure.paused
 
 
-def test_the_log_cache_counts_against_the_budget(store: Store) -> None:
+def test_the_log_cache_and_the_overhead_of_entries_count_against_the_budget(store: Store) -> None:
     budget = MemoryBudget(1 << 40)
-    store.memory_bytes, store.cached_bytes = 10, 20
+    store.memory_bytes, store.cached_bytes, store.overhead = 10, 20, 40
     MemoryWatch(store, Pressure(), ManualClock(), budget.account("log")).check()  # type: ignore[arg-type]
-    assert budget.used_bytes == 30
+    assert budget.used_bytes == 70
 
 
 def test_memory_that_is_freed_after_the_last_flush_leaves_the_budget(store: Store) -> None:

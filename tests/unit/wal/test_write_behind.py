@@ -174,3 +174,13 @@ def test_a_piece_replaced_by_a_snapshot_while_written_is_ignored():
     log.install_snapshot(20, 2, 40, b"voters")
     job.complete()
     assert log.durable.segments.written_index == 0 and store.memory_bytes == 0
+
+
+def test_many_small_entries_are_written_before_their_payload_fills_a_piece():
+    store, logs = many_groups(20, WalSettings(journal_file_bytes=4 << 20, overhead_bytes_max=50 * 1024, reserve_bytes=0))
+    for count, writes in ((4, False), (2, False), (1, True)):
+        for log in logs:
+            add(log, count, 80)
+            committed(log, store)
+        assert (background(store) is not None) == writes
+    assert store.memory_entries == store.overhead_bytes() == 0

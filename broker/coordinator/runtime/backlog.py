@@ -1,0 +1,42 @@
+"""Limits the memory of operations that wait in the coordinators of a node. They stay when their client disconnects. Loop thread only."""
+
+from __future__ import annotations
+
+from broker.memory import UNBOUNDED_BYTES, MemoryBudget, waiting_request_bytes
+
+BACKLOG_BYTES = 512 * 1024 * 1024
+SMALL_BYTES = 16 * 1024
+FEW = 16
+
+
+class CurrentRequest:
+    """The request whose handler is running; `size_bytes` is 0 outside of handlers. The callbacks of its operations keep all of it alive."""
+
+    size_bytes = 0
+
+
+CURRENT_REQUEST = CurrentRequest()
+
+
+def operation_bytes(key: str) -> int:
+    """Approximate memory of an operation that is submitted now."""
+    return waiting_request_bytes(max(CURRENT_REQUEST.size_bytes, len(key)))
+
+
+class Backlog:
+    """One for all coordinators of a kind. `memory`: operations that wait for their key, or for the commit of their records."""
+
+    __slots__ = ("limit_bytes", "memory")
+
+    def __init__(self) -> None:
+        self.limit_bytes = BACKLOG_BYTES
+        self.memory = MemoryBudget(UNBOUNDED_BYTES).account("")
+
+    def count_against(self, budget: MemoryBudget, account: str) -> None:
+        """Call it before the first operation."""
+        self.limit_bytes = budget.part(BACKLOG_BYTES)
+        self.memory = budget.account(account)
+
+    def admits(self, size_bytes: int, ahead: int) -> bool:
+        """The last quarter is for small operations with few others of their key `ahead`, so that a flood for one group does not stop the rest."""
+        return self.memory.used_bytes < self.limit_bytes * (3 if ahead > FEW or size_bytes > SMALL_BYTES else 4) // 4
