@@ -100,7 +100,7 @@ class Ceiling:
         """Returns the seconds until the next check, in which the process cannot grow much beyond the limit."""
         resident = self._resident_bytes()
         other_max = self._other.used_bytes  # it grows only after a return, because freed memory must not count
-        if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES):
+        if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES) or self._much_is_unexplained(resident):
             self._trim()
             self._lowest_bytes = resident = self._resident_bytes()
             other_max = self._budget.limit_bytes // OTHER_SHARE
@@ -108,6 +108,12 @@ class Ceiling:
         self._other.set(max(min(resident - PROGRAM_BYTES - counted, other_max), 0))
         self._lowest_bytes = min(self._lowest_bytes, resident)
         return max((self._limit_bytes - resident) / GROWTH_BYTES_PER_S, CEILING_INTERVAL_S_MIN)
+
+    def _much_is_unexplained(self, resident: int) -> bool:
+        """Typical after a peak. "other" must be known before the next one: what fetches were granted cannot be taken back."""
+        budget = self._budget
+        share = budget.limit_bytes // OTHER_SHARE
+        return resident > max(budget.limit_bytes, PROGRAM_BYTES + budget.used_bytes + share) and self._other.used_bytes < share
 
 
 class _Mallinfo2(ctypes.Structure):

@@ -303,7 +303,10 @@ class WalStore(Protocol):
         """Memory of entries that are in segments, and kept for readers of the log's end."""
 
     def overhead_bytes(self) -> int:
-        """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much."""
+        """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much.
+
+        At most twice its limit is reported. After a crash or on a full disk it can be more, and must not use up the budget of readers.
+        """
 
     def memory_is_short(self) -> bool:
         """Whether memory_bytes is above three quarters of its limit. Then entries are written behind even if a group has less than a piece.

@@ -36,8 +36,8 @@ class WalSettings:
     flush_bytes_max: int = 50_000_000
     memory_limit_bytes: int = 0
     cache_bytes: int = 32 << 20
-    entry_overhead_bytes: int = 1024  # memory of an entry beside its payload; also limits the objects that a full garbage collection visits
-    overhead_bytes_max: int = 128 << 20  # of entries that are in no segment; above it, smaller pieces are written
+    entry_overhead_bytes: int = 2048  # memory of an entry beside its payload, with the gaps it leaves; also limits full garbage collections
+    overhead_bytes_max: int = 256 << 20  # of entries that are in no segment; above it, smaller pieces are written
     reserve_bytes: int = 96 << 20
     checkpoint_segments_max: int = 1000
     groups_per_step: int = 500

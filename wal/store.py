@@ -282,7 +282,8 @@ class WalStore:
             self._removals.add_groups([log])
 
     def overhead_bytes(self) -> int:
-        return max(self.memory_entries - IDLE_ENTRIES * len(self._logs), 0) * self.settings.entry_overhead_bytes
+        size_bytes = (self.memory_entries - IDLE_ENTRIES * len(self._logs)) * self.settings.entry_overhead_bytes
+        return min(max(size_bytes, 0), 2 * self.settings.overhead_bytes_max)
 
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4

@@ -6,6 +6,7 @@ replays records. Operations run through the shard, in order per group, and retur
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
@@ -27,9 +28,12 @@ from broker.memory import text_bytes
 from raft.api import Clock
 from wal.errors import InvariantError, check
 
+log = logging.getLogger("chronik_cluster")
+
 R = TypeVar("R")
 _NOT_NOW = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
 GROUPS_PER_TURN = 200
+WARN_EVERY_MS = 60_000
 STATE_BYTES_MAX = 24 * 1024 * 1024
 """Size of a partition's state from which on no new offsets are accepted. Replicas cannot be rebuilt with more than 32 MiB."""
 USUAL_NAME_BYTES, USUAL_ASSIGNMENT_BYTES = 100, 1_000
@@ -65,7 +69,7 @@ class GroupDescription(NamedTuple):
 class GroupsMachine:
     """One per partition of `__consumer_offsets` on this node, whether it leads or not. Invariant: `rebalancer.groups` is empty while not leading."""
 
-    __slots__ = ("_clock", "_config", "_leadership", "_shard", "_timers", "_wall_time_ms", "offsets", "rebalancer", "state")
+    __slots__ = ("_clock", "_config", "_leadership", "_shard", "_timers", "_wall_time_ms", "_warn_at_ms", "offsets", "rebalancer", "state")
 
     def __init__(
         self,
@@ -81,6 +85,7 @@ class GroupsMachine:
         self._clock = clock
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
+        self._warn_at_ms = 0
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
         self.state = GroupsState()
@@ -181,9 +186,18 @@ class GroupsMachine:
         if self._leadership == leadership:
             self._submit(group_id, action, again)
 
+    def _check_room(self, group_id: str, more_bytes: int) -> None:
+        """The responses to JoinGroup and SyncGroup have no message, so the reason is logged."""
+        if self.offsets.has_room(group_id, more_bytes):
+            return
+        if self._clock.now_ms() >= self._warn_at_ms:
+            self._warn_at_ms = self._clock.now_ms() + WARN_EVERY_MS
+            log.warning("group %r cannot rebalance: the stored state of all groups has reached its limit; delete unused groups", group_id[:100])
+        raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+
     def join(self, request: JoinRequest, done: JoinDone) -> None:
         def action() -> Step | None:
-            self.offsets.check_room(request.group_id, text_bytes(request.protocol_type) - USUAL_NAME_BYTES)
+            self._check_room(request.group_id, text_bytes(request.protocol_type) - USUAL_NAME_BYTES)
             return self.rebalancer.join(request, done)
 
         self._submit(request.group_id, action, lambda error: done(JoinResult(error.code, request.member_id)))
@@ -194,24 +208,25 @@ class GroupsMachine:
                 stored = self._stored(request.group_id)
                 before = sum(len(member.assignment) for member in stored.members) if stored is not None else 0
                 granted = max(before, USUAL_ASSIGNMENT_BYTES * len(group.members))
-                self.offsets.check_room(request.group_id, sum(map(len, request.assignments.values())) - granted)
+                self._check_room(request.group_id, sum(map(len, request.assignments.values())) - granted)
             return self.rebalancer.sync(request, done)
 
         self._submit(request.group_id, action, lambda error: done(SyncResult(error.code)))
 
     def heartbeat(self, group_id: str, generation_id: int, member_id: str, instance_id: str | None, done: Callable[[ErrorCode], None]) -> None:
-        def failed(error: KafkaError) -> None:
-            if error.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # the client gets no error, so it does not retry
-                self.rebalancer.keep_alive(group_id, member_id)
-            done(error.code)
+        beat = partial(self.rebalancer.heartbeat, group_id, generation_id, member_id, instance_id)
 
-        self.shard.submit(
-            group_id,
-            lambda: Outcome(self.rebalancer.heartbeat(group_id, generation_id, member_id, instance_id)),
-            done,
-            failed,
-            shared=True,
-        )
+        def failed(error: KafkaError) -> None:
+            """Without room to wait, it is handled out of turn. The client would take COORDINATOR_LOAD_IN_PROGRESS for success."""
+            code = error.code
+            if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and self.shard.refusal() is ErrorCode.NONE:
+                try:
+                    code = beat()
+                except KafkaError as refused:
+                    code = refused.code
+            done(code)
+
+        self.shard.submit(group_id, lambda: Outcome(beat()), done, failed, shared=True)
 
     def leave(self, group_id: str, identities: Sequence[tuple[str, str | None]], done: Callable[[Sequence[ErrorCode]], None], failed: Failed) -> None:
         """Remove members. `done` gets one error per identity, without waiting for the rebalance that follows."""
@@ -229,7 +244,7 @@ class GroupsMachine:
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
             outcome = self.offsets.commit(request, self._wall_time_ms())
             if request.member_id and not request.transactional:
-                self.rebalancer.keep_alive(request.group_id, request.member_id)
+                self.rebalancer.on_commit(request.group_id, request.member_id)
             return outcome
 
         self.shard.submit(request.group_id, run, done, failed, shared=True)
@@ -313,6 +328,9 @@ class GroupsMachine:
 
         def next_groups() -> None:
             if self._leadership != leadership:
+                return
+            if self.shard.backlog.crowded:
+                self._clock.call_later(TIMER_RETRY_MS, next_groups)
                 return
             for group_id in group_ids[-GROUPS_PER_TURN:]:
                 self.shard.submit(group_id, partial(run, group_id), lambda _: None, lambda _: None)

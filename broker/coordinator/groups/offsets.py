@@ -99,11 +99,10 @@ class OffsetManager:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the stored offsets of all groups have reached their limit; delete unused groups")
         return Outcome(errors, records, request.producer)
 
-    def check_room(self, group_id: str, more_bytes: int) -> None:
-        """Raise KafkaError if the record of a group may not grow. It shares the limits of the offsets."""
+    def has_room(self, group_id: str, more_bytes: int) -> bool:
+        """Whether the record of a group may be created, or grow. It shares the limits of the offsets."""
         new = group_id not in self._state.entries
-        if (new or more_bytes > 0) and not (self._has_room(new) and self._state.size_bytes + more_bytes <= self._limit.limit_bytes):
-            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the stored state of all groups has reached its limit; delete unused groups")
+        return not (new or more_bytes > 0) or (self._has_room(new) and self._state.size_bytes + more_bytes <= self._limit.limit_bytes)
 
     def _check_membership(self, request: CommitRequest) -> None:
         """Raise KafkaError unless the commit comes from a member of the current generation, or the group has no members."""

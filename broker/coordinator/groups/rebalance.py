@@ -398,8 +398,8 @@ class Rebalancer:
         self._extend_session(group, member)
         return ErrorCode.REBALANCE_IN_PROGRESS if group.state is GroupState.PREPARING else ErrorCode.NONE
 
-    def keep_alive(self, group_id: str, member_id: str) -> None:
-        """Extend the member's session after an offset commit, or after a heartbeat that could not be handled."""
+    def on_commit(self, group_id: str, member_id: str) -> None:
+        """Extend the member's session after an offset commit, as after a heartbeat."""
         group = self.groups.get(group_id)
         member = group.members.get(member_id) if group is not None else None
         if group is not None and member is not None:

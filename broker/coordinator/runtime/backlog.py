@@ -37,6 +37,11 @@ class Backlog:
         self.limit_bytes = budget.part(BACKLOG_BYTES)
         self.memory = budget.account(account)
 
+    @property
+    def crowded(self) -> bool:
+        """Whether background work should wait."""
+        return self.memory.used_bytes > self.limit_bytes // 2
+
     def admits(self, size_bytes: int, ahead: int) -> bool:
         """The last quarter is for small operations with few others of their key `ahead`, so that a flood for one group does not stop the rest."""
         return self.memory.used_bytes < self.limit_bytes * (3 if ahead > FEW or size_bytes > SMALL_BYTES else 4) // 4

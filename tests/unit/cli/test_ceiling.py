@@ -23,10 +23,19 @@ class Process:
 
 def test_freed_memory_is_kept_only_below_the_limit() -> None:
     process = Process()
-    process.check(100, 190)
-    assert process.freed_mib == 190
-    process.check(120, 190)
+    process.budget.account("clients").set(160 * MIB)
+    process.check(240, 59)
+    assert process.freed_mib == 59
+    process.check(240, 61)
     assert process.freed_mib == 0
+
+
+def test_memory_in_no_account_is_found_after_a_peak_below_the_limit() -> None:
+    process = Process()
+    process.check(120, 130)
+    assert process.trims == 0
+    process.check(120, 170)
+    assert process.budget.used_bytes == 40 * MIB
 
 
 def test_checks_are_frequent_only_near_the_limit() -> None:

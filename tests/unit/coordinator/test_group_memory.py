@@ -10,7 +10,7 @@ import pytest
 
 from broker.coordinator.groups import machine
 from broker.errors import ErrorCode
-from tests.unit.coordinator.support import Groups
+from tests.unit.coordinator.support import TOPIC_ID, Groups
 
 LONGEST = {"session_ms": 1_800_000, "rebalance_ms": 2**31 - 1}
 LARGE_BYTES = 30_000
@@ -63,7 +63,7 @@ def test_the_names_of_groups_count_as_memory_of_their_members() -> None:
     assert len(groups.machine.rebalancer.groups) == 9
 
 
-def test_joins_cannot_fill_the_stored_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_joins_cannot_fill_the_stored_state(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(machine, "STATE_BYTES_MAX", 1_000_000)
     groups = Groups()
     (honest,) = groups.stable_group(1, **LONGEST)
@@ -71,21 +71,34 @@ def test_joins_cannot_fill_the_stored_state(monkeypatch: pytest.MonkeyPatch) -> 
         joined = groups.join(str(number), type="\N{GRINNING FACE}".zfill(LARGE_BYTES))
         groups.advance(3_000)
         groups.leave(joined.value.member_id, group=str(number))
-    assert joined.value.error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert joined.value.error is ErrorCode.COORDINATOR_NOT_AVAILABLE
     assert len(groups.machine.state.entries) == 1 + 1_000_000 // (4 * LARGE_BYTES)
+    assert caplog.text.count("delete unused groups") == 1
     again = groups.join(member=honest.member_id).value
-    assert groups.sync(again, {again.member_id: bytes(100_000)}).value.error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert groups.sync(again, {again.member_id: bytes(100_000)}).value.error is ErrorCode.COORDINATOR_NOT_AVAILABLE
     assert groups.sync(again, {again.member_id: bytes(100)}).value.error is ErrorCode.NONE
 
 
-def test_a_member_stays_while_its_heartbeats_find_no_room() -> None:
+def test_heartbeats_are_handled_while_the_backlog_is_full() -> None:
     groups = Groups()
     (member,) = groups.stable_group(1)
     backlog = groups.machine.shard.backlog
     backlog.memory.set(backlog.limit_bytes)
     for _ in range(10):
         groups.advance(3_000)
-        assert groups.beat(member.generation_id, member.member_id) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        assert groups.beat(member.generation_id, member.member_id) is ErrorCode.NONE
+        assert groups.beat(member.generation_id, "removed") is ErrorCode.UNKNOWN_MEMBER_ID
     backlog.memory.set(0)
     groups.advance(1_000)
     assert groups.beat(member.generation_id, member.member_id) is ErrorCode.NONE
+
+
+def test_offsets_of_a_deleted_topic_are_removed_when_the_backlog_has_room() -> None:
+    groups = Groups()
+    groups.commit_offset(9)
+    backlog = groups.machine.shard.backlog
+    backlog.memory.set(backlog.limit_bytes)
+    groups.machine.forget_topic("t", TOPIC_ID)
+    backlog.memory.set(0)
+    groups.advance(1_000)
+    assert not groups.machine.state.entries

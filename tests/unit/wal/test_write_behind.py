@@ -177,10 +177,16 @@ def test_a_piece_replaced_by_a_snapshot_while_written_is_ignored():
 
 
 def test_many_small_entries_are_written_before_their_payload_fills_a_piece():
-    store, logs = many_groups(20, WalSettings(journal_file_bytes=4 << 20, overhead_bytes_max=50 * 1024, reserve_bytes=0))
+    store, logs = many_groups(20, WalSettings(journal_file_bytes=4 << 20, overhead_bytes_max=50 * 2048, reserve_bytes=0))
     for count, writes in ((4, False), (2, False), (1, True)):
         for log in logs:
             add(log, count, 80)
             committed(log, store)
         assert (background(store) is not None) == writes
     assert store.memory_entries == store.overhead_bytes() == 0
+
+
+def test_entries_that_cannot_be_written_count_up_to_twice_their_limit():
+    store, (log,) = many_groups(1, WalSettings(journal_file_bytes=4 << 20, overhead_bytes_max=50_000, reserve_bytes=0))
+    add(log, 1_000, 80)
+    assert store.overhead_bytes() == 100_000
