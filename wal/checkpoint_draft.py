@@ -23,6 +23,8 @@ RaftFiles = dict[GroupId, tuple[int, int, int, str]]
 """Term, vote, first index and quarantine in the human-readable copy of each group's hard state."""
 RAFT_FILES_MAX = 32
 """Copies that one checkpoint replaces while the journal is being written. Each takes up to a millisecond, and producers may wait for its end."""
+DELETED_BURST, DELETED_EVERY_MS = 20, 3_000
+"""Checkpoints for deleted groups: so many may follow each other at once, further ones keep this distance. Each delays records a little."""
 
 
 class Capture:
@@ -177,6 +179,7 @@ class Checkpoints:
     """
 
     __slots__ = (
+        "_burst_used_ms",
         "_capture",
         "_deleted_after_ms",
         "_deleting",
@@ -199,6 +202,7 @@ class Checkpoints:
         self._step = groups_per_step
         self._capture: Capture | None = None
         self._deleted_after_ms = 0
+        self._burst_used_ms = 0  # when the whole burst is available again
         self._flush_number = -1
         self.deleted: dict[GroupId, int] = {}
         self.draft: Draft | None = None
@@ -251,9 +255,10 @@ class Checkpoints:
         self.deleted[group] = flush_number
 
     def want_for_deleted(self, now_ms: int) -> None:
-        """Request a checkpoint for `deleted`. Its cost grows with the number of groups, so the pause between two is a second per thousand."""
+        """Request a checkpoint for `deleted`. Its cost grows with the number of groups, so two are at least a second apart per thousand."""
         if not self.due and now_ms >= self._deleted_after_ms:
-            self._deleted_after_ms = now_ms + len(self._logs) // 1000 * 1000
+            self._burst_used_ms = max(self._burst_used_ms, now_ms) + DELETED_EVERY_MS
+            self._deleted_after_ms = max(now_ms + len(self._logs) // 1000 * 1000, self._burst_used_ms - (DELETED_BURST - 1) * DELETED_EVERY_MS)
             self.wanted = True
 
     def written(self, checkpoint: Checkpoint) -> None:

@@ -291,7 +291,7 @@ class MetadataMachine:
         version, data = self._captured
         if version != self.image.version:
             head = bytes((SNAPSHOT_FORMAT,)) + self.image.version.to_bytes(8, "big")
-            data = head + encode_records(list(image_records(self.image)))
+            data = head + encode_records(image_records(self.image))
             self._captured = (self.image.version, data)
         return data
 

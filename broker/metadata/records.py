@@ -7,7 +7,8 @@ node: skipping a record would make its image differ from the other nodes'.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import islice
 
 import msgspec
 
@@ -257,7 +258,8 @@ Record = (
 
 _decoder = msgspec.msgpack.Decoder(tuple[Record, ...])
 _encode = msgspec.msgpack.encode
-_ARRAY_HEADER_BYTES = {0xDC: 3, 0xDD: 5}  # MessagePack's "array 16" and "array 32"; payloads always use the second
+_AT_ONCE = 100
+_ARRAY_16, _ARRAY_32 = 0xDC, 0xDD  # of MessagePack
 
 
 def encode_record(record: Record) -> bytes:
@@ -270,14 +272,18 @@ def join_records(encoded: Sequence[bytes]) -> bytes:
     return b"".join((_header(len(encoded)), *encoded))
 
 
-def encode_records(records: Sequence[Record]) -> bytes:
-    """Like `join_records`, but in one call of the encoder, which is several times as fast."""
-    array = _encode(records)
-    return _header(len(records)) + array[_ARRAY_HEADER_BYTES.get(array[0], 1) :]
+def encode_records(records: Iterable[Record]) -> bytes:
+    """Build a payload. One call of the encoder for many records is faster; thousands at once would start the garbage collector."""
+    parts, count, rest = [], 0, iter(records)
+    while some := list(islice(rest, _AT_ONCE)):
+        array = _encode(some)
+        parts.append(array[3 if array[0] == _ARRAY_16 else 1 :])  # without the array's own header
+        count += len(some)
+    return b"".join((_header(count), *parts))
 
 
 def _header(count: int) -> bytes:
-    return bytes((FORMAT_VERSION, 0xDD)) + count.to_bytes(4, "big")
+    return bytes((FORMAT_VERSION, _ARRAY_32)) + count.to_bytes(4, "big")
 
 
 def decode_records(payload: Buffer) -> tuple[Record, ...]:

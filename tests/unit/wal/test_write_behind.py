@@ -148,7 +148,7 @@ def test_a_piece_without_space_is_retried():
     assert log.durable.segments.written_index == 5 and not log.durable.segments.resume and not store.disk_full
 
 
-@pytest.mark.parametrize(("cache_bytes", "count", "size"), [(11_000, 5, 1_000), (70_000, 50, 100)])
+@pytest.mark.parametrize(("cache_bytes", "count", "size"), [(16_000, 5, 1_000), (120_000, 50, 100)])
 def test_written_entries_stay_in_memory_up_to_the_cache_size(cache_bytes: int, count: int, size: int):
     """Small entries take more memory than their payload."""
     fs = MemoryFileSystem(Random(1))
