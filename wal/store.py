@@ -424,9 +424,9 @@ class WalStore:
             return self._plan_write_behind(self._write_behind.releasing()) or self._plan_space()
         if self._write_behind.queued:
             return self._plan_write_behind(list(self._write_behind.queued))
-        if self.memory_is_short() or self.overhead_bytes() > self.settings.overhead_bytes_max:
-            return self._plan_write_behind(self._write_behind.largest())
-        return None
+        many = self.memory_entries * self.settings.entry_overhead_bytes > self.settings.overhead_bytes_max  # saves a call in each turn
+        short = self.memory_is_short() or (many and self.overhead_bytes() > self.settings.overhead_bytes_max)
+        return self._plan_write_behind(self._write_behind.largest()) if short else None
 
     def _plan_journal(self, busy: bool) -> BackgroundJob | None:
         """Create a journal file, empty old ones, or make a checkpoint."""
