@@ -74,3 +74,14 @@ def test_offsets_of_new_groups_are_refused_when_those_of_all_groups_take_too_muc
     assert commit(client) == 0
     coordinators.fit_to_budget(MemoryBudget(100), "")
     assert commit(client, offset=8) == 0, "known offsets change as before"
+    assert coordinators.stored_bytes_max == 50 and not coordinators.has_room(False)
+
+
+def test_a_waiting_commit_counts_with_the_size_of_its_request(groups: GroupWorld, client: Client) -> None:
+    budget = MemoryBudget(1 << 30)
+    groups.broker.coordination.groups.fit_to_budget(budget, "")
+    topic = OffsetCommitRequestTopic(name="events", partitions=[OffsetCommitRequestPartition()])
+    body = OffsetCommitRequest(group_id="g", generation_id_or_member_epoch=-1, topics=[topic]).encode(5)
+    client.feed(client.frame(8, 5, body, client_id=b"c" * 30_000))
+    assert budget.used_bytes > 4 * 30_000
+    assert len(client.answers()) == 1 and budget.used_bytes == 0
