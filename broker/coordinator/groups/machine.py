@@ -33,6 +33,8 @@ log = logging.getLogger("chronik_cluster")
 R = TypeVar("R")
 _NOT_NOW = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
 GROUPS_PER_TURN = 200
+BACKGROUND_WAITS_MAX = 50
+"""How often work on all groups waits for room in the backlog. Meanwhile it keeps a list of their ids."""
 WARN_EVERY_MS = 60_000
 STATE_BYTES_MAX = 24 * 1024 * 1024
 """Size of a partition's state from which on no new offsets are accepted. Replicas cannot be rebuilt with more than 32 MiB."""
@@ -326,17 +328,17 @@ class GroupsMachine:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""
         leadership, group_ids = self._leadership, list(self.state.entries)
 
-        def next_groups() -> None:
+        def next_groups(waits: int = 0) -> None:
             if self._leadership != leadership:
                 return
-            if self.shard.backlog.crowded:
-                self._clock.call_later(TIMER_RETRY_MS, next_groups)
+            if self.shard.backlog.crowded and waits < BACKGROUND_WAITS_MAX:
+                self._clock.call_later(TIMER_RETRY_MS, partial(next_groups, waits + 1))
                 return
             for group_id in group_ids[-GROUPS_PER_TURN:]:
                 self.shard.submit(group_id, partial(run, group_id), lambda _: None, lambda _: None)
             del group_ids[-GROUPS_PER_TURN:]
             if group_ids:
-                self._clock.call_soon(next_groups)
+                self._clock.call_soon(partial(next_groups, waits))
 
         next_groups()
 

@@ -102,3 +102,14 @@ def test_offsets_of_a_deleted_topic_are_removed_when_the_backlog_has_room() -> N
     backlog.memory.set(0)
     groups.advance(1_000)
     assert not groups.machine.state.entries
+
+
+def test_background_work_does_not_pile_up_while_the_backlog_stays_full() -> None:
+    groups = Groups()
+    groups.commit_offset(9)
+    backlog, timers = groups.machine.shard.backlog, groups.clock.pending_timers
+    backlog.memory.set(backlog.limit_bytes)
+    for _ in range(100):
+        groups.machine.forget_topic("t", TOPIC_ID)
+        groups.advance(1_000)
+    assert groups.clock.pending_timers <= timers + 10
