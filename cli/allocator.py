@@ -34,6 +34,8 @@ CEILING_ABOVE_BUDGET_BYTES = 48 * MIB
 PROGRAM_BYTES = 80 * MIB
 """Memory that the budget never counts: about that of a node that has just started."""
 OTHER_SHARE = 4
+BELOW_CEILING_EVERY_S = 5.0
+"""Least time between two returns of memory while the process is below its ceiling."""
 REGROWTH_BYTES = 8 * MIB
 GROWTH_BYTES_PER_S = 1024 * MIB
 CEILING_INTERVAL_S_MIN = 0.01
@@ -86,7 +88,7 @@ class Ceiling:
     `_lowest_bytes`: least resident memory since the last return. A process that needs more than the limit is left alone until it grows again.
     """
 
-    __slots__ = ("_budget", "_limit_bytes", "_lowest_bytes", "_other", "_resident_bytes", "_trim")
+    __slots__ = ("_budget", "_limit_bytes", "_lowest_bytes", "_other", "_other_max", "_pause_s", "_resident_bytes", "_trim")
 
     def __init__(self, budget: MemoryBudget, resident_bytes: Callable[[], int], trim: Callable[[], object]) -> None:
         self._budget = budget
@@ -95,25 +97,29 @@ class Ceiling:
         self._resident_bytes = resident_bytes
         self._trim = trim
         self._lowest_bytes = 0
+        self._other_max = 0  # measured after a return, because freed memory must not count
+        self._pause_s = 0.0
 
     def check(self) -> float:
         """Returns the seconds until the next check, in which the process cannot grow much beyond the limit."""
         resident = self._resident_bytes()
-        other_max = self._other.used_bytes  # it grows only after a return, because freed memory must not count
+        explained = PROGRAM_BYTES + self._budget.used_bytes - self._other.used_bytes
         if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES) or self._much_is_unexplained(resident):
             self._trim()
             self._lowest_bytes = resident = self._resident_bytes()
-            other_max = self._budget.limit_bytes // OTHER_SHARE
-        counted = self._budget.used_bytes - self._other.used_bytes
-        self._other.set(max(min(resident - PROGRAM_BYTES - counted, other_max), 0))
+            self._other_max = min(resident - explained, self._budget.limit_bytes // OTHER_SHARE)
+            self._pause_s = BELOW_CEILING_EVERY_S
+        self._other.set(max(min(resident - explained, self._other_max), 0))
         self._lowest_bytes = min(self._lowest_bytes, resident)
-        return max((self._limit_bytes - resident) / GROWTH_BYTES_PER_S, CEILING_INTERVAL_S_MIN)
+        interval_s = max((self._limit_bytes - resident) / GROWTH_BYTES_PER_S, CEILING_INTERVAL_S_MIN)
+        self._pause_s -= interval_s
+        return interval_s
 
     def _much_is_unexplained(self, resident: int) -> bool:
         """Typical after a peak. "other" must be known before the next one: what fetches were granted cannot be taken back."""
         budget = self._budget
         share = budget.limit_bytes // OTHER_SHARE
-        return resident > max(budget.limit_bytes, PROGRAM_BYTES + budget.used_bytes + share) and self._other.used_bytes < share
+        return self._pause_s <= 0 and self._other_max < share and resident > max(budget.limit_bytes, PROGRAM_BYTES + budget.used_bytes + share)
 
 
 class _Mallinfo2(ctypes.Structure):

@@ -68,3 +68,20 @@ def test_memory_in_no_account_never_uses_up_the_budget() -> None:
     process = Process()
     process.check(2000)
     assert process.budget.used_bytes == 63 * MIB
+
+
+def test_memory_is_seldom_returned_below_the_limit() -> None:
+    process = Process()
+    seconds = 0.0
+    while seconds < 12:
+        seconds += process.check(100, 190)
+    assert process.trims == 3
+
+
+def test_memory_that_is_reserved_but_not_resident_does_not_erase_what_was_found() -> None:
+    process = Process()
+    process.check(120, 190)
+    for reserved_mib in (130, 0):
+        process.budget.account("fetches").set(reserved_mib * MIB)
+        process.check(120)
+    assert process.budget.used_bytes == 40 * MIB
