@@ -12,6 +12,8 @@ UNBOUNDED_BYTES = 1 << 62
 SHORT_SHARE = 4
 """The budget is short when only a quarter of it is left."""
 PART_SHARE = 8
+OTHER = "other"
+"""The account of resident memory that no user has reported."""
 
 
 def text_bytes(text: str | None) -> int:

@@ -13,7 +13,7 @@ import mmap
 import os
 from collections.abc import Callable, Mapping
 
-from broker.memory import MemoryBudget
+from broker.memory import OTHER, MemoryBudget
 
 MIB = 1024 * 1024
 MMAP_THRESHOLD_BYTES = 32 * MIB
@@ -34,6 +34,8 @@ CEILING_ABOVE_BUDGET_BYTES = 48 * MIB
 PROGRAM_BYTES = 80 * MIB
 """Memory that the budget never counts: about that of a node that has just started."""
 OTHER_SHARE = 4
+LOG_BYTES = 64 * MIB
+"""Entries that are in no segment take up to this, whatever the budget is."""
 BELOW_CEILING_EVERY_S = 5.0
 """Least time between two returns of memory while the process is below its ceiling."""
 REGROWTH_BYTES = 8 * MIB
@@ -79,6 +81,11 @@ class Surplus:
             self._trim()
 
 
+def other_bytes_max(budget: MemoryBudget) -> int:
+    """Together with the log, it must not keep the smallest budget short."""
+    return min(budget.limit_bytes // OTHER_SHARE, (budget.limit_bytes - LOG_BYTES) // (OTHER_SHARE - 1))
+
+
 class Ceiling:
     """Returns unused memory of malloc to the system when resident memory is well above the budget.
 
@@ -92,7 +99,7 @@ class Ceiling:
 
     def __init__(self, budget: MemoryBudget, resident_bytes: Callable[[], int], trim: Callable[[], object]) -> None:
         self._budget = budget
-        self._other = budget.account("other")
+        self._other = budget.account(OTHER)
         self._limit_bytes = budget.limit_bytes + CEILING_ABOVE_BUDGET_BYTES
         self._resident_bytes = resident_bytes
         self._trim = trim
@@ -107,7 +114,7 @@ class Ceiling:
         if resident > max(self._limit_bytes, self._lowest_bytes + REGROWTH_BYTES) or self._much_is_unexplained(resident):
             self._trim()
             self._lowest_bytes = resident = self._resident_bytes()
-            self._other_max = min(resident - explained, self._budget.limit_bytes // OTHER_SHARE)
+            self._other_max = min(resident - explained, other_bytes_max(self._budget))
             self._pause_s = BELOW_CEILING_EVERY_S
         self._other.set(max(min(resident - explained, self._other_max), 0))
         self._lowest_bytes = min(self._lowest_bytes, resident)
@@ -118,7 +125,7 @@ class Ceiling:
     def _much_is_unexplained(self, resident: int) -> bool:
         """Typical after a peak. "other" must be known before the next one: what fetches were granted cannot be taken back."""
         budget = self._budget
-        share = budget.limit_bytes // OTHER_SHARE
+        share = other_bytes_max(budget)
         return self._pause_s <= 0 and self._other_max < share and resident > max(budget.limit_bytes, PROGRAM_BYTES + budget.used_bytes + share)
 
 

@@ -286,6 +286,15 @@ class GroupLog(Protocol):
         """Read the first piece that can contain a record with a timestamp ≥ timestamp_ms, to its end."""
 
 
+class Cache(Protocol):
+    """Entries in memory that can be read from disk again."""
+
+    size_bytes: int
+
+    def shrink(self, size_bytes: int) -> None:
+        """Drop the oldest entries until at most `size_bytes` are left."""
+
+
 class WalStore(Protocol):
     """All logs of one node. One journal, one checkpoint, segments of each partition."""
 
@@ -299,8 +308,8 @@ class WalStore(Protocol):
     memory_limit_bytes: int  # producers slow down when memory_bytes exceeds it
 
     @property
-    def cached_bytes(self) -> int:
-        """Memory of entries that are in segments, and kept for readers of the log's end."""
+    def cache(self) -> Cache:
+        """Entries that are in segments, and kept for readers of the log's end."""
 
     def overhead_bytes(self) -> int:
         """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much.

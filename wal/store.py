@@ -72,6 +72,7 @@ class WalStore:
         self._journal = Journal(f"{directory}/journal", settings, 0, 0, 1)
         self._flush_writer = RegionWriter(settings.buffer_bytes)
         self._write_behind = WriteBehind(self, fs, directory, settings, describe)
+        self.cache = self._write_behind.cache
         self._dirty: list[GroupLog] = []
         self._deleting: dict[GroupLog, None] = {}
         self._numbers = NumberTable()
@@ -249,10 +250,6 @@ class WalStore:
     def stage(self, log: GroupLog) -> None:
         log.is_staged = True
         self._dirty.append(log)
-
-    @property
-    def cached_bytes(self) -> int:
-        return self._write_behind.cached_bytes
 
     def queue_write_behind(self, log: GroupLog) -> None:
         self._write_behind.queue(log)

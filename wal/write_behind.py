@@ -7,7 +7,6 @@ end. The store decides when a job runs. Loop thread only, except for the jobs.
 from __future__ import annotations
 
 import heapq
-from collections import deque
 from collections.abc import Sequence
 
 from wal.entry import Entry
@@ -15,6 +14,7 @@ from wal.errors import check
 from wal.filesystem import FileSystem
 from wal.group_log import GroupLog, Owner
 from wal.jobs import WriteBehindJob
+from wal.log_cache import LogCache
 from wal.region import RegionWriter
 from wal.segment import Describe, PieceTask, SegmentHeader, SegmentInfo, entry_frames_bytes
 from wal.settings import BLOCK_BYTES, WalSettings
@@ -32,7 +32,6 @@ class WriteBehind:
     """
 
     __slots__ = (
-        "_cached",
         "_describe",
         "_directory",
         "_fs",
@@ -40,7 +39,7 @@ class WriteBehind:
         "_settings",
         "_uncompared",
         "_writer",
-        "cached_bytes",
+        "cache",
         "holding",
         "queued",
         "unsynced",
@@ -56,8 +55,7 @@ class WriteBehind:
         self.queued: dict[GroupLog, None] = {}
         self.holding: dict[GroupLog, None] = {}
         self.unsynced: dict[str, None] = {}
-        self._cached: deque[tuple[GroupLog, int, int]] = deque()  # (log, last index, bytes) of entries in a segment and still in memory
-        self.cached_bytes = 0
+        self.cache = LogCache(settings.cache_bytes)
         self._uncompared: list[GroupLog] = []  # see `largest`
 
     def queue(self, log: GroupLog) -> None:
@@ -188,13 +186,7 @@ class WriteBehind:
         log.writable_bytes -= size
         self._owner.memory_bytes -= size
         self._owner.memory_entries -= len(entries)
-        size += self._settings.entry_overhead_bytes * len(entries)
-        self._cached.append((log, last.index, size))
-        self.cached_bytes += size
-        while self._cached and self.cached_bytes > self._settings.cache_bytes:
-            oldest, index, freed = self._cached.popleft()
-            self.cached_bytes -= freed
-            oldest.evict(index)
+        self.cache.add(log, last.index, size + self._settings.entry_overhead_bytes * len(entries))
 
     def _queue_again(self, log: GroupLog) -> None:
         if not log.deleted and not log.is_queued and (log.writable_bytes >= self._settings.segment_piece_bytes or (log.starts and log.has_piece())):

@@ -34,7 +34,7 @@ from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
-from broker.replicas.memory import MemoryWatch
+from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
 from broker.replicas.move_limits import MoveLimits
 from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from broker.replicas.repair import DamagedFiles, Repair
@@ -64,7 +64,7 @@ class Member:
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
         pending_bytes_max = base.memory.part(config.raft.max_pending_bytes)
-        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account("log"), pending_bytes_max)
+        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account(LOG), pending_bytes_max)
         self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
         self.driver.catching_up.report_memory = base.memory.account("followers").set
         base.failure.stop_first(self.driver.stop)
@@ -84,7 +84,7 @@ class Member:
             disk_full=lambda: store.disk_full,
             pending_bytes_changed=memory.pending_bytes_changed,
             node_id=base.node_id,
-            read_cache=ReadCache(base.memory.part(READ_CACHE_BYTES), base.memory.account("read cache").add),
+            read_cache=_read_cache(base, memory),
             observe=self.coordination.observe,
             verify=self.transactions.service.verifier.verify,
             run_on_thread=base.disk.submit_records,
@@ -165,7 +165,7 @@ class Member:
         """(used bytes, limit) of the parts that have a limit of their own."""
         store, groups, transactions = self._base.store, self.coordination.groups, self.transactions.service.coordinators
         return {
-            "log cache": (store.cached_bytes, store.settings.cache_bytes),
+            "log cache": (store.cache.size_bytes, store.settings.cache_bytes),
             "pending entries": (self.memory.pending_bytes, self.memory.pending_bytes_max),
             "state machine of groups": (groups.memory_bytes(), groups.stored_bytes_max),
             "state machine of transactions": (transactions.memory_bytes(), transactions.stored_bytes_max),
@@ -245,6 +245,13 @@ def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) ->
         keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),
         wall_time_ms=usual_time_ms,
     )
+
+
+def _read_cache(base: NodeBase, watch: MemoryWatch) -> ReadCache:
+    """Like the log cache, it shrinks when memory is short."""
+    cache = ReadCache(base.memory.part(READ_CACHE_BYTES), base.memory.account(READ_CACHE).add)
+    base.memory.subscribe(CacheShrinker(base.memory, (base.store.cache, cache), watch.check, base.clock).changed)
+    return cache
 
 
 def _scrubbing(base: NodeBase) -> Scrubbing:

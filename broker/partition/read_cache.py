@@ -54,6 +54,13 @@ class ReadCache:
             self._remove(*next(iter(self._order)))
         self._changed(self.size_bytes - before)
 
+    def shrink(self, size_bytes: int) -> None:
+        """See `wal.api.Cache`."""
+        before = self.size_bytes
+        while self._order and self.size_bytes > size_bytes:
+            self._remove(*next(iter(self._order)))
+        self._changed(self.size_bytes - before)
+
     def _remove(self, group: GroupId, index: int) -> None:
         self.size_bytes -= _memory_bytes(self._order.pop((group, index)))
         entries = self._by_group[group]

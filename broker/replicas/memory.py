@@ -1,15 +1,21 @@
-"""Pauses producers while the log's entries in memory, or the batches that are not proposed yet, take too much memory."""
+"""Pauses producers while entries and waiting batches take too much memory, and shrinks caches that leave clients too little."""
 
 from __future__ import annotations
 
-from broker.memory import MemoryAccount
+from collections.abc import Callable, Sequence
+
+from broker.memory import OTHER, MemoryAccount, MemoryBudget
 from broker.network.pressure import Pressure
 from raft.api import Clock
-from wal.api import WalStore
+from wal.api import Cache, WalStore
 
 PENDING_LIMIT_BYTES = 64 << 20
 INTERVAL_MS = 10
 """Interval of the checks while producers are paused, or the log's memory is short. There is no event when memory becomes free."""
+LOG, READ_CACHE = "log", "read cache"
+"""Accounts of the memory budget."""
+RESTING_SHARE = 7 / 16
+SHRINK_EVERY_MS, SHRINK_BYTES = 250, 32 << 20
 
 
 class MemoryWatch:
@@ -37,7 +43,7 @@ class MemoryWatch:
 
     def check(self) -> None:
         store, pressure = self._store, self._pressure
-        self._account.set(store.memory_bytes + store.overhead_bytes() + store.cached_bytes + self.pending_bytes)
+        self._account.set(store.memory_bytes + store.overhead_bytes() + store.cache.size_bytes + self.pending_bytes)
         if pressure.paused:
             if not store.memory_is_short() and self.pending_bytes < self.pending_bytes_max // 2:
                 pressure.set(False)
@@ -50,3 +56,37 @@ class MemoryWatch:
     def _check_again(self) -> None:
         self._waiting = False
         self.check()
+
+
+class CacheShrinker:
+    """While the budget is short, shrinks `caches` until the memory that an idle node keeps is at most RESTING_SHARE of it.
+
+    To slow clients down frees none of that memory, so the budget could stay short for ever. `recount` updates the account of the log.
+    """
+
+    __slots__ = ("_budget", "_caches", "_clock", "_recount", "_waiting")
+
+    def __init__(self, budget: MemoryBudget, caches: Sequence[Cache], recount: Callable[[], None], clock: Clock) -> None:
+        self._budget = budget
+        self._caches = caches
+        self._recount = recount
+        self._clock = clock
+        self._waiting = False
+
+    def changed(self, short: bool) -> None:
+        """The budget became short or recovered."""
+        if short and not self._waiting:
+            self._waiting = True
+            self._clock.call_later(SHRINK_EVERY_MS, self._shrink)
+
+    def _shrink(self) -> None:
+        self._waiting = False
+        budget = self._budget
+        self._recount()
+        for cache in self._caches:
+            resting = sum(account.used_bytes for name, account in budget.accounts.items() if name in (LOG, READ_CACHE, OTHER))
+            excess = resting - int(budget.limit_bytes * RESTING_SHARE)
+            if budget.short and excess > 0:
+                cache.shrink(cache.size_bytes - min(excess, SHRINK_BYTES))
+                self._recount()
+        self.changed(budget.short)

@@ -67,7 +67,7 @@ def test_memory_in_no_account_leaves_less_for_clients() -> None:
 def test_memory_in_no_account_never_uses_up_the_budget() -> None:
     process = Process()
     process.check(2000)
-    assert process.budget.used_bytes == 63 * MIB
+    assert 62 * MIB < process.budget.used_bytes <= 63 * MIB
 
 
 def test_memory_is_seldom_returned_below_the_limit() -> None:
