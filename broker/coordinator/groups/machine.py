@@ -1,7 +1,8 @@
 """Group coordinator of one partition of `__consumer_offsets`: the replicated state, the leader's own state, and the operations on both.
 
-Implements `broker.coordinator.runtime.machine.Machine`. `rebalance` has the rules for joining and leaving, `offsets` those for offsets, `state`
-replays records. Operations run through the shard, in order per group, and return results by callback. No asyncio; the clock is passed in.
+Implements `broker.coordinator.runtime.machine.Machine`. `rebalance` has the rules for joining and leaving, `offsets` and `deleting` those for
+offsets, `state` replays records. Operations run through the shard, in order per group, and return results by callback. No asyncio; the clock is
+passed in.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
+from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.group import Group, GroupState
 from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult, SyncDone, SyncResult
 from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset, OffsetManager, TopicPartition
@@ -71,7 +73,19 @@ class GroupDescription(NamedTuple):
 class GroupsMachine:
     """One per partition of `__consumer_offsets` on this node, whether it leads or not. Invariant: `rebalancer.groups` is empty while not leading."""
 
-    __slots__ = ("_clock", "_config", "_leadership", "_shard", "_timers", "_wall_time_ms", "_warn_at_ms", "offsets", "rebalancer", "state")
+    __slots__ = (
+        "_clock",
+        "_config",
+        "_deleter",
+        "_leadership",
+        "_shard",
+        "_timers",
+        "_wall_time_ms",
+        "_warn_at_ms",
+        "offsets",
+        "rebalancer",
+        "state",
+    )
 
     def __init__(
         self,
@@ -92,6 +106,7 @@ class GroupsMachine:
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
         self.state = GroupsState()
         self.rebalancer = Rebalancer(config, GroupContext(clock, wall_time_ms, new_id, self._later, memory), self._stored)
+        self._deleter = Deleter(config, self.state, self.rebalancer.find)
         self.offsets = OffsetManager(
             config, self.state, self.rebalancer.find, SizeLimit(STATE_BYTES_MAX, lambda: self.state.size_bytes, clock), has_room
         )
@@ -271,17 +286,17 @@ class GroupsMachine:
             self.rebalancer.drop(group_id)
             done(response)
 
-        self.shard.submit(group_id, lambda: self.offsets.delete_group(group_id), deleted, failed)
+        self.shard.submit(group_id, self._deleter.delete_group(group_id).__next__, deleted, failed)
 
     def delete_offsets(
         self, group_id: str, partitions: Sequence[TopicPartition], done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed
     ) -> None:
-        self.shard.submit(group_id, lambda: self.offsets.delete_offsets(group_id, partitions), done, failed)
+        self.shard.submit(group_id, self._deleter.delete_offsets(group_id, partitions).__next__, done, failed)
 
     def forget_topic(self, topic: str, topic_id: bytes) -> None:
         """Delete the offsets of a deleted topic. Offsets that are missed while leadership changes are never returned, because each contains its topic
         id."""
-        self._for_all(lambda group_id: self.offsets.forget_topic(group_id, topic, topic_id))
+        self._for_all(lambda group_id: self._deleter.forget_topic(group_id, topic, topic_id))
 
     def _check_serving(self) -> None:
         error = self.shard.refusal()
@@ -322,9 +337,9 @@ class GroupsMachine:
 
     def _expire_offsets(self) -> None:
         self._schedule_expiry()
-        self._for_all(lambda group_id: self.offsets.expire(group_id, self._wall_time_ms()))
+        self._for_all(lambda group_id: self._deleter.expire(group_id, self._wall_time_ms()))
 
-    def _for_all(self, run: Callable[[str], Outcome[None]]) -> None:
+    def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""
         leadership, group_ids = self._leadership, list(self.state.entries)
 
@@ -335,7 +350,7 @@ class GroupsMachine:
                 self._clock.call_later(TIMER_RETRY_MS, partial(next_groups, waits + 1))
                 return
             for group_id in group_ids[-GROUPS_PER_TURN:]:
-                self.shard.submit(group_id, partial(run, group_id), lambda _: None, lambda _: None)
+                self.shard.submit(group_id, run(group_id).__next__, lambda _: None, lambda _: None)
             del group_ids[-GROUPS_PER_TURN:]
             if group_ids:
                 self._clock.call_soon(partial(next_groups, waits))

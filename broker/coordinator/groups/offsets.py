@@ -1,6 +1,6 @@
-"""Commit, fetch, delete and expire the offsets of consumer groups. Methods read the replicated state and return the records to write.
+"""Commit and fetch the offsets of consumer groups. Methods read the replicated state and return the records to write.
 
-Operations on a group run one after the other. Of those here, only `commit` may be a shared operation, which waits for no other shared one
+Operations on a group run one after the other. `commit` may be a shared operation, which waits for no other shared one
 (`broker.coordinator.runtime.shard`).
 
 Offsets that are committed in a transaction stay pending until the transaction's marker is replayed (`GroupsState.replay_marker`). Until then `fetch`
@@ -14,9 +14,8 @@ from typing import NamedTuple
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.group import Group, GroupState
-from broker.coordinator.groups.records import OffsetKey, StoredOffset, group_tombstone, offset_record, offset_tombstone
+from broker.coordinator.groups.records import OffsetKey, StoredOffset, offset_record
 from broker.coordinator.groups.state import GroupEntry, GroupsState, size_of
-from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE, subscribed_topics
 from broker.coordinator.runtime.limits import STRING_BYTES_MAX, check_storable
 from broker.coordinator.runtime.machine import NO_PRODUCER, Outcome, Write
 from broker.coordinator.runtime.size_limit import SizeLimit
@@ -139,76 +138,6 @@ class OffsetManager:
             return {}
         return {topic: sorted(partitions) for topic, partitions in entry.offsets.items()}
 
-    def delete_group(self, group_id: str) -> Outcome[None]:
-        """Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
-        group, entry = self._find(group_id), self._state.entries.get(group_id)
-        if group is None and entry is None:
-            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
-        if group is not None and group.state is not GroupState.EMPTY:
-            raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
-        # Delete pending offsets, too: the end of their transaction must not recreate the group.
-        gone = entry.all_partitions() if entry is not None else ()
-        records = [offset_tombstone(OffsetKey(group_id, topic, partition)) for topic, partition in gone]
-        if entry is not None and entry.group is not None:
-            records.append(group_tombstone(group_id))
-        return Outcome(None, records)
-
-    def delete_offsets(self, group_id: str, partitions: Sequence[TopicPartition]) -> Outcome[dict[TopicPartition, ErrorCode]]:
-        """OffsetDelete. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
-        group, entry = self._find(group_id), self._state.entries.get(group_id)
-        if group is None and entry is None:
-            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
-        subscribed: frozenset[str] = frozenset()
-        if group is not None and group.state is not GroupState.EMPTY:
-            if group.protocol_type != CONSUMER_PROTOCOL_TYPE:
-                raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
-            topics = group_topics(group)
-            if topics is None:
-                raise KafkaError(ErrorCode.NON_EMPTY_GROUP)  # a subscription cannot be decoded
-            subscribed = topics
-        errors: dict[TopicPartition, ErrorCode] = {}
-        records: list[Write] = []
-        for topic, partition in partitions:
-            errors[topic, partition] = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if topic in subscribed else ErrorCode.NONE
-            if topic not in subscribed and entry is not None and (entry.offset(topic, partition) or entry.is_pending(topic, partition)):
-                records.append(offset_tombstone(OffsetKey(group_id, topic, partition)))
-        return Outcome(errors, records)
-
-    def forget_topic(self, group_id: str, topic: str, topic_id: bytes) -> Outcome[None]:
-        """Delete the offsets of a deleted topic, including those of open transactions.
-
-        A tombstone deletes all offsets of a partition. Partitions with offsets of a new topic of the same name are therefore skipped: their old
-        offsets are never returned and cannot replace newer ones.
-        """
-        entry = self._state.entries.get(group_id)
-        if entry is None:
-            return Outcome(None)
-        stored = sorted(entry.values_of(topic).items())
-        gone = [number for number, values in stored if all(value.topic_id in (b"", topic_id) for value in values)]
-        return Outcome(None, [offset_tombstone(OffsetKey(group_id, topic, number)) for number in gone])
-
-    def expire(self, group_id: str, now_ms: int) -> Outcome[None]:
-        """Delete offsets that were unused for the retention time, then the group if it has no offsets left. `now_ms`: wall clock, like the stored
-        timestamps."""
-        entry = self._state.entries.get(group_id)
-        if entry is None:
-            return Outcome(None)
-        group = self._find(group_id)
-        retention = _retention(group, entry)
-        records: list[Write] = []
-        if retention is not None:
-            for topic, partition, value in entry.all_offsets():
-                expires_ms = value.expire_timestamp_ms
-                if expires_ms < 0:
-                    expires_ms = max(retention.since_ms, value.commit_timestamp_ms) + self._config.retention_ms
-                if now_ms >= expires_ms and topic not in retention.subscribed and not entry.is_pending(topic, partition):
-                    records.append(offset_tombstone(OffsetKey(group_id, topic, partition)))
-        all_gone = len(records) == sum(len(partitions) for partitions in entry.offsets.values())
-        idle = group is None or (group.state is GroupState.EMPTY and not group.pending)
-        if entry.group is not None and idle and all_gone and not entry.pending:
-            records.append(group_tombstone(group_id))
-        return Outcome(None, records)
-
 
 def _fetched(entry: GroupEntry, topic: str, topic_id: bytes, partition: int, require_stable: bool) -> FetchedOffset:
     if require_stable and entry.pending and entry.is_pending(topic, partition):
@@ -217,35 +146,3 @@ def _fetched(entry: GroupEntry, topic: str, topic_id: bytes, partition: int, req
     if value is None or (value.topic_id and topic_id and value.topic_id != topic_id):
         return NO_OFFSET  # none, or only one of a deleted topic of the same name
     return FetchedOffset(value.offset, value.leader_epoch, value.metadata)
-
-
-def group_topics(group: Group) -> frozenset[str] | None:
-    """Return the topics to which a consumer group is subscribed, None if a subscription cannot be decoded."""
-    topics: set[str] = set()
-    for member in group.members.values():
-        for protocol in member.protocols:
-            found = subscribed_topics(protocol.metadata)
-            if found is None:
-                return None
-            topics |= found
-    return frozenset(topics)
-
-
-class _Retention(NamedTuple):
-    """The retention time of an offset begins with its commit, but not before `since_ms`. Offsets of `subscribed` topics do not expire."""
-
-    since_ms: int = 0
-    subscribed: frozenset[str] = frozenset()
-
-
-def _retention(group: Group | None, entry: GroupEntry) -> _Retention | None:
-    """Return which offsets of a group may expire now, None if none may."""
-    stored = entry.group
-    if group is None or stored is None or not stored.protocol_type:
-        return _Retention()
-    if group.state is GroupState.EMPTY:
-        return _Retention(since_ms=stored.state_timestamp_ms)
-    if group.state is GroupState.STABLE and group.protocol_type == CONSUMER_PROTOCOL_TYPE:
-        topics = group_topics(group)
-        return _Retention(subscribed=topics) if topics is not None else None
-    return None

@@ -84,19 +84,10 @@ class GroupEntry:
             for partition, offset in partitions.items():
                 yield topic, partition, offset
 
-    def all_partitions(self) -> list[tuple[str, int]]:
-        """Return (topic, partition) of all committed and pending offsets, sorted."""
-        found = {(topic, partition) for topic, partitions in self.offsets.items() for partition in partitions}
-        return sorted(found.union(*self.pending.values()))
-
-    def values_of(self, topic: str) -> dict[int, list[StoredOffset]]:
-        """Return all committed and pending offsets of a topic, by partition."""
-        found = {partition: [offset] for partition, offset in self.offsets.get(topic, {}).items()}
-        for offsets in self.pending.values():
-            for (name, partition), offset in offsets.items():
-                if name == topic:
-                    found.setdefault(partition, []).append(offset)
-        return found
+    def values(self, topic: str, partition: int) -> list[StoredOffset]:
+        """Return the committed offset of a partition, and those of open transactions."""
+        found = (self.offset(topic, partition), *(offsets.get((topic, partition)) for offsets in self.pending.values()))
+        return [offset for offset in found if offset is not None]
 
     def set_group(self, group: StoredGroup | None) -> None:
         self.size_bytes += _size_of_group(group) - _size_of_group(self.group)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import struct
 
 CONSUMER_PROTOCOL_TYPE = "consumer"
+TOPICS_MAX = 50_000
+"""A longer subscription would take too long to decode. No offsets of its group are deleted while it is in use."""
 _SHORT = struct.Struct(">h")
 _INT = struct.Struct(">i")
 
@@ -15,7 +17,7 @@ def subscribed_topics(metadata: bytes) -> frozenset[str] | None:
         (version,) = _SHORT.unpack_from(metadata, 0)
         (count,) = _INT.unpack_from(metadata, 2)
         position = 6
-        if version < 0 or not 0 <= count <= (len(metadata) - position) // 2:
+        if version < 0 or not 0 <= count <= min((len(metadata) - position) // 2, TOPICS_MAX):
             return None
         topics = set()
         for _ in range(count):

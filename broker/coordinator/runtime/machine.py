@@ -28,13 +28,15 @@ class Outcome(NamedTuple, Generic[R]):
     """The result of an operation: the records to write and the response to send once they are applied.
 
     `producer` = (id, epoch): the records belong to that producer's transaction. `exclusive`: no other operation runs on the key until the records are
-    applied, even if this one is `shared`.
+    applied, even if this one is `shared`. `again`: this was one step of a long operation, which is not `shared`. It runs again when the records are
+    applied, in a later turn of the event loop and before all others of its key; only its last response is sent.
     """
 
     response: R
     records: Sequence[Write] = ()
     producer: tuple[int, int] = NO_PRODUCER
     exclusive: bool = False
+    again: bool = False
 
 
 class LostError(KafkaError):

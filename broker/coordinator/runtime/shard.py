@@ -224,7 +224,7 @@ class Shard:
         except Exception as error:  # noqa: BLE001 - only this operation fails
             self._fail_unexpected(operation, error)
             return
-        if not outcome.records:
+        if not outcome.records and not outcome.again:
             self._finish(operation, outcome.response)
             return
         self.backlog.memory.add(operation.size_bytes + size)
@@ -302,6 +302,8 @@ class Shard:
                 continue
             taken.append(item)
             size += item.size
+            if item.outcome.again:
+                break  # the next steps of all taken operations run in one turn
         self._in_flight = taken
         try:
             batches = self._batches(taken)
@@ -309,9 +311,11 @@ class Shard:
             self._report(f"the records of {len(taken)} operations could not be encoded; nothing was written", error)
             self._appended(AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR))
         else:
-            if taken:
+            if batches:
                 self._watch()
                 log.append_prepared(batches, self._appended)
+            elif taken:
+                self._appended(AppendResult(ErrorCode.NONE))
         for item, fenced in refused:
             self._settle(item, fenced)
 
@@ -364,10 +368,15 @@ class Shard:
             if lock.writing == 0:
                 lock.exclusive = False
             lock.draining = True
-        if error is None:
-            self._finish(operation, outcome.response)
-        else:
+        if error is not None:
             self._fail(operation, error)
+        elif not outcome.again:
+            self._finish(operation, outcome.response)
+        elif lock is None:
+            self._fail(operation, KafkaError(ErrorCode.NOT_COORDINATOR, "this broker is no longer the coordinator; the change is not complete"))
+        else:
+            self.backlog.memory.add(operation.size_bytes)
+            lock.queue.appendleft(operation)
         if lock is not None and not continues:
             self._drain(operation.key, lock)
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 
 import pytest
 
 from broker.coordinator.groups.config import GroupConfig
+from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.machine import GROUPS_PER_TURN
-from broker.coordinator.groups.offsets import OffsetManager
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
@@ -299,13 +300,13 @@ def test_background_work_runs_on_a_few_groups_per_turn(groups: Groups, monkeypat
         groups.commit_later(1, f"g{number}")
     groups.clock.turn()
     done: list[str] = []
-    original = OffsetManager.forget_topic
+    original = Deleter.forget_topic
 
-    def forget(manager: OffsetManager, group_id: str, topic: str, topic_id: bytes) -> Outcome[None]:
+    def forget(manager: Deleter, group_id: str, topic: str, topic_id: bytes) -> Iterator[Outcome[None]]:
         done.append(group_id)
         return original(manager, group_id, topic, topic_id)
 
-    monkeypatch.setattr(OffsetManager, "forget_topic", forget)
+    monkeypatch.setattr(Deleter, "forget_topic", forget)
     groups.machine.forget_topic("t", TOPIC_ID)
     assert len(done) == GROUPS_PER_TURN
     groups.clock.turn()
