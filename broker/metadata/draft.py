@@ -21,6 +21,8 @@ from broker.security.acls import Acl
 
 SETTINGS_BYTES_FREE = 4096
 """Each topic and broker may always have settings of this size."""
+SETTINGS_MAX, SETTINGS_BYTES_MAX = 500, 256 * 1024
+"""Of one topic or broker. Each change copies and checks them all."""
 
 
 def _size_of(configs: Mapping[str, str]) -> int:
@@ -92,14 +94,14 @@ def check_level(image: MetadataImage, level: int) -> None:
 
 
 class Draft:
-    """`placed`: partitions that were given replicas, the only work that grows with what a client asks for."""
+    """`placed`: partitions that were given replicas. `checked`: size of the settings that were looked at. Clients decide about both."""
 
-    __slots__ = ("_base", "_builder", "_by_folded_name", "_load", "_settings_bytes", "_view", "placed", "policy", "records")
+    __slots__ = ("_base", "_builder", "_by_folded_name", "_load", "_settings_bytes", "_view", "checked", "placed", "policy", "records")
 
     def __init__(self, base: MetadataImage, policy: ControllerPolicy) -> None:
         self.policy = policy
         self.records: list[Record] = []
-        self.placed = 0
+        self.placed = self.checked = 0
         self._base = base
         self._builder = ImageBuilder(base)
         self._view: MetadataImage | None = base
@@ -153,11 +155,14 @@ class Draft:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
 
     def check_settings(self, after: Mapping[str, str], before: Mapping[str, str]) -> None:
-        """Raise KafkaError(POLICY_VIOLATION) if the settings of one topic or broker are large, and those of all together exceed their limit.
+        """Raise KafkaError(POLICY_VIOLATION) if the settings of one topic or broker grow beyond their limit, or that of all together.
 
         All nodes have them in memory. Clients may store settings with any name for brokers, and long lists for topics.
         """
         size, known = _size_of(after), _size_of(before)
+        if len(after) > max(SETTINGS_MAX, len(before)) or size > max(SETTINGS_BYTES_MAX, known):
+            text = f"A topic or broker may have {SETTINGS_MAX} settings with {SETTINGS_BYTES_MAX} bytes; these would be {len(after)} with {size}."
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, f"{text} Delete settings that are not needed.")
         if size <= max(SETTINGS_BYTES_FREE, known):
             return
         if self._settings_bytes < 0:

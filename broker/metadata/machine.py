@@ -30,6 +30,8 @@ QUEUED_OPERATIONS_MAX = 4_096
 BATCH_OPERATIONS_MAX = 200
 BATCH_PLACED_MAX = 1_000
 """After new replicas for so many partitions, further operations wait for the next turn of the event loop."""
+BATCH_CHECKED_MAX = 128 * 1024
+"""The same for bytes of settings."""
 SNAPSHOT_FORMAT = 1
 _HEADER_SIZE = 1 + 8  # format version, image version
 
@@ -145,7 +147,7 @@ class MetadataMachine:
         operations: list[tuple[PendingOperation, OperationResult, bool]] = []
         encoded: list[bytes] = []
         size = len(join_records(()))
-        while self._queue and len(operations) < BATCH_OPERATIONS_MAX and draft.placed < BATCH_PLACED_MAX:
+        while self._queue and len(operations) < BATCH_OPERATIONS_MAX and draft.placed < BATCH_PLACED_MAX and draft.checked < BATCH_CHECKED_MAX:
             operation = self._queue[0]
             if operation.cancelled:
                 self._queue.popleft()

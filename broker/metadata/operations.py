@@ -247,11 +247,11 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
             if not self.name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "a topic's configuration needs the topic's name")
             current = TopicKey(self.name).find(draft.image).configs
-            updated = self._apply_changes(current, settings.TOPIC_SETTINGS)
+            updated = self._apply_changes(draft, current, settings.TOPIC_SETTINGS)
             stored = draft.policy.validate_topic_configs({key: value for key, value in updated.items() if value is not None})
         elif self.resource_type == RESOURCE_BROKER:
             current = draft.image.broker_configs.get(self._broker(draft), {})
-            updated = self._apply_changes(current, settings.BROKER_SETTINGS)
+            updated = self._apply_changes(draft, current, settings.BROKER_SETTINGS)
             stored = {key: value for key, value in updated.items() if value is not None}
             for key in sorted(updated):
                 if updated[key] != current.get(key):
@@ -280,11 +280,14 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
                     draft.add(r.ConfigChanged(self.resource_type, self.name, key, stored.get(key)))
         return OperationResult()
 
-    def _apply_changes(self, current: Mapping[str, str], definitions: Mapping[str, settings.SettingDefinition]) -> dict[str, str | None]:
+    def _apply_changes(
+        self, draft: Draft, current: Mapping[str, str], definitions: Mapping[str, settings.SettingDefinition]
+    ) -> dict[str, str | None]:
         """Return all settings after the change. None = removed."""
         updated: dict[str, str | None] = dict.fromkeys(current) if self.replace else dict(current)
         for change in self.changes:
             updated[change.key] = _changed_value(change, current, definitions.get(change.key))
+        draft.checked += sum(100 + len(value or "") + len(current.get(key, "")) for key, value in updated.items())  # a setting counts 100 bytes
         return updated
 
     def _broker(self, draft: Draft) -> int:
@@ -310,7 +313,7 @@ def _changed_value(change: ConfigChange, current: Mapping[str, str], definition:
         name = ConfigOp(change.op).name
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Can't {name} to key {change.key} because its type is not LIST.")
     before = _items(current.get(change.key, definition.default or ""))
-    changed = _items(change.value)
+    changed = dict.fromkeys(_items(change.value))
     if change.op == ConfigOp.APPEND:
         return ",".join(dict.fromkeys((*before, *changed)))
     return ",".join(item for item in before if item not in changed)

@@ -71,15 +71,20 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
         limit = draft.policy.partitions_per_request_max
         if total > limit:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, f"Excessively large number of partitions per request: {total}; at most {limit} at once.")
-        return OperationResult(items=tuple(self._item(topic, names[topic.name], draft) for topic in self.topics))
+        end = draft.placed + limit
+        return OperationResult(items=tuple(self._item(topic, names[topic.name], draft, end - draft.placed) for topic in self.topics))
 
-    def _item(self, spec: NewTopic, times: int, draft: Draft) -> ItemResult:
+    def _item(self, spec: NewTopic, times: int, draft: Draft, room: int) -> ItemResult:
+        """`room`: partitions that this operation may still create. It runs out only if topics have the default number."""
         try:
             if times > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
             own = draft.image.topics_by_id.get(spec.topic_id)
             if own is not None and own.name == spec.name and not self.validate_only:
                 return ItemResult(name=spec.name, topic_id=spec.topic_id)
+            if spec.partitions == -1 and not spec.assignments and draft.policy.default_partitions > room:
+                text = f"With num.partitions={draft.policy.default_partitions}, this request creates too many partitions"
+                raise KafkaError(ErrorCode.POLICY_VIOLATION, f"{text}; at most {draft.policy.partitions_per_request_max} at once.")
             record = self._record(spec, draft)
         except KafkaError as error:
             return ItemResult.of(error, spec.name)

@@ -470,3 +470,21 @@ def test_the_size_of_all_settings_is_limited() -> None:
     configs = {"follower.replication.throttled.replicas": "1:1," * 3_000}
     assert create_one(replica, spec(name="u", configs=configs, topic_id=topic_id(2)))[0] == ErrorCode.POLICY_VIOLATION
     assert replica.run(SetConfigs(2, "t", (ConfigChange("retention.ms", "5"),))).error == 0, "small changes are accepted"
+
+
+@pytest.mark.parametrize(("count", "size"), [(500, 1), (8, 32_000)])
+def test_the_settings_of_one_broker_are_limited_and_changed_in_several_turns(count: int, size: int) -> None:
+    replica = leading()
+    changes = [ConfigChange(f"plugin.{number}", "x" * size) for number in range(count + 1)]
+    assert replica.run(SetConfigs(4, "", tuple(changes[1:]))).error == 0
+    assert replica.run(SetConfigs(4, "", (changes[0],))).error == ErrorCode.POLICY_VIOLATION
+    answers = [replica.submit(SetConfigs(4, "", (ConfigChange("plugin.1", str(number)),))) for number in range(10)]
+    entries = len(replica.log)
+    replica.settle()
+    assert [answer[0][0].error for answer in answers] == [0] * 10 and len(replica.log) - entries > 3
+
+
+def test_the_default_number_of_partitions_counts_against_the_limit_of_a_request() -> None:
+    replica = leading(policy=ControllerPolicy(default_partitions=4, partitions_per_request_max=10))
+    topics = tuple(spec(name=f"t{number}", topic_id=topic_id(number), partitions=-1) for number in (1, 2, 3))
+    assert [item.error for item in replica.run(CreateTopics(topics)).items] == [0, 0, ErrorCode.POLICY_VIOLATION]
