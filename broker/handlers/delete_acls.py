@@ -14,11 +14,13 @@ from broker.protocol._generated.delete_acls import (
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
+from broker.security.acls import AclFilter, Acls, of_named_resource
 
 KEY = 31
 VERSIONS = (1, 3)
 
 TIMEOUT_MS = 30_000
+SEARCHED_MAX = 10_000
 
 
 def route(services: Services) -> Route:
@@ -36,8 +38,31 @@ async def handle(services: Services, request: Request, body: DeleteAclsRequest) 
             found.append(ItemResult.of(error))
         else:
             found.append(None)
-    deleted = iter(await services.broker.controller.delete_acls(filters, TIMEOUT_MS) if filters else ())
+    deleted = iter(await _delete(services, filters))
     return DeleteAclsResponse(filter_results=[_encode(one if one is not None else next(deleted)) for one in found])
+
+
+async def _delete(services: Services, filters: list[AclFilter]) -> list[ItemResult]:
+    """Delete in steps, because each filter may search and match all ACLs. A filter does not return what an earlier step has deleted."""
+    results: list[ItemResult] = []
+    while rest := filters[len(results) :]:
+        try:
+            results += await services.broker.controller.delete_acls(_first_step(services.broker.image.acls, rest), TIMEOUT_MS)
+        except KafkaError as error:
+            results += [ItemResult.of(error)] * len(rest)
+    return results
+
+
+def _first_step(acls: Acls, filters: list[AclFilter]) -> list[AclFilter]:
+    """The first filters that search at most SEARCHED_MAX ACLs together; at least one."""
+    total = sum(map(len, acls.values()))
+    searched = 0
+    for count, wanted in enumerate(filters):
+        named = of_named_resource(acls, wanted)
+        searched += total if named is None else len(named)
+        if count and searched > SEARCHED_MAX:
+            return filters[:count]
+    return filters
 
 
 def _encode(result: ItemResult) -> DeleteAclsFilterResult:

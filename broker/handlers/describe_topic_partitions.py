@@ -7,7 +7,11 @@ always empty.
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from functools import partial
+
 from broker.errors import ErrorCode, KafkaError
+from broker.handlers.long_responses import Build, Steps
 from broker.handlers.permissions import allowed_operations
 from broker.handlers.routes import typed_route
 from broker.handlers.services import ZERO_ID, Services
@@ -24,7 +28,6 @@ from broker.protocol._generated.describe_topic_partitions import (
 )
 from broker.security.acls import Operation, Resource
 from broker.settings import int_setting
-from wal.entry import META_TOPIC
 
 KEY = 75
 VERSIONS = (0, 0)
@@ -36,28 +39,28 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, DescribeTopicPartitionsRequest, handle, on_error)
 
 
-def handle(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse:
+def handle(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> Build:
+    return partial(_build, services, request, body)
+
+
+def _build(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> Steps[DescribeTopicPartitionsResponse]:
     cursor = body.cursor
     if cursor is not None and cursor.partition_index < 0:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"DescribeTopicPartitionsRequest cursor partition must be valid: {cursor.partition_index}")
     rights = services.authorizer.rights(request.connection)
-    if body.topics:
-        names = sorted({topic.name for topic in body.topics})
-    else:
-        visible = (name for name in services.broker.image.topics if rights is None or rights.may(Operation.DESCRIBE, Resource.TOPIC, name))
-        names = sorted(name for name in visible if name != META_TOPIC)
-    first = 0
+    names = sorted({topic.name for topic in body.topics} or services.broker.image.topics)
     if cursor is not None:
-        names = [name for name in names if name >= cursor.topic_name]
-        if names and names[0] == cursor.topic_name:
-            first = cursor.partition_index
+        del names[: bisect_left(names, cursor.topic_name)]
     limit = max(1, min(body.response_partition_limit, int_setting(services.broker.settings, "max.request.partition.size.limit")))
     response = DescribeTopicPartitionsResponse(next_cursor=None)
     for name in names:
+        yield 1
+        topic = services.topic(name)
+        if not body.topics and (topic is None or (rights is not None and not rights.may(Operation.DESCRIBE, Resource.TOPIC, name))):
+            continue
         if limit == 0 or len(response.topics) == TOPICS_MAX:
             response.next_cursor = Cursor(topic_name=name, partition_index=0)
             break
-        topic = services.topic(name)
         if rights is not None and not rights.may(Operation.DESCRIBE, Resource.TOPIC, name):
             code = services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, name).code
             response.topics.append(DescribeTopicPartitionsResponseTopic(error_code=code, name=name, topic_id=ZERO_ID))
@@ -66,13 +69,13 @@ def handle(services: Services, request: Request, body: DescribeTopicPartitionsRe
             code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_topic_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
             response.topics.append(DescribeTopicPartitionsResponseTopic(error_code=code, name=name, topic_id=ZERO_ID))
             continue
+        first = cursor.partition_index if cursor is not None and name == cursor.topic_name else 0
         page = topic.partitions[first : first + limit]
         response.topics.append(_describe(services, topic, page, allowed_operations(rights, Resource.TOPIC, name)))
         limit -= len(page)
         if first + len(page) < len(topic.partitions):
             response.next_cursor = Cursor(topic_name=name, partition_index=first + len(page))
             break
-        first = 0
     return response
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 from broker.errors import ErrorCode
 from broker.handlers.alter_user_scram_credentials import MECHANISM_NAMES
+from broker.handlers.long_responses import Build, Steps, in_steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.network.request import Request, Route
@@ -27,10 +29,14 @@ def route(services: Services) -> Route:
     return typed_route(services, KEY, VERSIONS, DescribeUserScramCredentialsRequest, handle, on_error)
 
 
-def handle(services: Services, request: Request, body: DescribeUserScramCredentialsRequest) -> DescribeUserScramCredentialsResponse:
+def handle(services: Services, request: Request, body: DescribeUserScramCredentialsRequest) -> Build:
+    return partial(_build, services, body)
+
+
+def _build(services: Services, body: DescribeUserScramCredentialsRequest) -> Steps[DescribeUserScramCredentialsResponse]:
     users = services.broker.image.users
     names = [one.name for one in body.users or ()] or sorted(users)
-    results = [_describe(users, name, count > 1) for name, count in Counter(names).items()]
+    results = yield from in_steps((_describe(users, name, count > 1) for name, count in Counter(names).items()), 2)
     return DescribeUserScramCredentialsResponse(error_message=None, results=results)
 
 

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import nullcontext
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
-from broker.handlers.turns import in_turns
+from broker.handlers.turns import STARTED_PER_TURN
 from broker.metadata.controller import sleep
+from broker.metadata.image import PartitionImage
 from broker.network.request import Request, Route
 from broker.protocol._generated.elect_leaders import (
     ElectLeadersRequest,
@@ -35,6 +36,7 @@ _PREFERRED, _UNCLEAN = 0, 1
 _POLL_MS_MIN, _POLL_MS_MAX = 20, 1_000
 """A request can wait for thousands of partitions, so each is checked less and less often."""
 _REPEAT_MS = 1_000
+_CHECKED_PER_TURN = 250
 _TIMEOUT_MS_MIN, _TIMEOUT_MS_MAX = 100, 300_000
 _UNCLEAN_TEXT = (
     "Unclean leader election is not supported, because it loses acknowledged records. "
@@ -47,6 +49,9 @@ class _Outcome(NamedTuple):
     message: str | None = None
 
 
+_UNKNOWN = _Outcome(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "There is no such partition.")
+
+
 def route(services: Services) -> Route:
     made = typed_route(services, KEY, VERSIONS, ElectLeadersRequest, handle, on_error, error_body)
     made.request_bytes_max = REQUEST_BYTES_MAX
@@ -56,18 +61,23 @@ def route(services: Services) -> Route:
 async def handle(services: Services, request: Request, body: ElectLeadersRequest) -> ElectLeadersResponse:
     if body.election_type not in (_PREFERRED, _UNCLEAN):
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {body.election_type}; use 0 (preferred).")
-    asked = list(dict.fromkeys(_asked(services, body)))
-    timeout_ms = min(max(body.timeout_ms, _TIMEOUT_MS_MIN), _TIMEOUT_MS_MAX)
-    elect = _refuse_unclean if body.election_type == _UNCLEAN else _elect
-    outcomes = await in_turns(elect(services, topic, partition, timeout_ms) for topic, partition in asked)
     topics: dict[str, ReplicaElectionResult] = {}
-    for number, ((name, partition), outcome) in enumerate(zip(asked, outcomes, strict=True), 1):
-        if number % ELEMENTS_PER_TURN == 0:
-            await asyncio.sleep(0)
-        if body.topic_partitions is None and outcome.code == ErrorCode.ELECTION_NOT_NEEDED:
-            continue
-        topic = topics.setdefault(name, ReplicaElectionResult(topic=name))
-        topic.partition_result.append(PartitionResult(partition_id=partition, error_code=outcome.code, error_message=outcome.message))
+    transfers: list[tuple[PartitionImage, PartitionResult]] = []
+    refuse = _refuse_unclean if body.election_type == _UNCLEAN else _refuse_preferred
+    async with services.long_responses.alone(request) if body.topic_partitions is None else nullcontext():
+        for count, (name, number) in enumerate(_asked(services, body), 1):
+            if count % _CHECKED_PER_TURN == 0:
+                await asyncio.sleep(0)
+            topic = services.topic(name)
+            partition = topic.partitions[number] if topic is not None and 0 <= number < len(topic.partitions) else None
+            code, message = refuse(services, partition) if partition is not None else _UNKNOWN
+            if body.topic_partitions is None and code == ErrorCode.ELECTION_NOT_NEEDED:
+                continue
+            result = PartitionResult(partition_id=number, error_code=code, error_message=message)
+            topics.setdefault(name, ReplicaElectionResult(topic=name)).partition_result.append(result)
+            if partition is not None and not code:
+                transfers.append((partition, result))
+    await _transfer(services, transfers, min(max(body.timeout_ms, _TIMEOUT_MS_MIN), _TIMEOUT_MS_MAX))
     return ElectLeadersResponse(replica_election_results=list(topics.values()))
 
 
@@ -91,26 +101,20 @@ def error_body(version: int, code: int) -> bytes:
 
 def _asked(services: Services, body: ElectLeadersRequest) -> Iterable[tuple[str, int]]:
     if body.topic_partitions is not None:
-        return ((topic.topic, partition) for topic in body.topic_partitions for partition in topic.partitions)
+        return dict.fromkeys((topic.topic, partition) for topic in body.topic_partitions for partition in topic.partitions)
     topics = services.broker.image.topics.values()
     return ((topic.name, one.partition) for topic in topics if topic.name != META_TOPIC for one in topic.partitions)
 
 
-async def _refuse_unclean(services: Services, name: str, partition: int, timeout_ms: int) -> _Outcome:
-    topic = services.topic(name)
-    if topic is None or not 0 <= partition < len(topic.partitions):
-        return _Outcome(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "There is no such partition.")
-    if services.broker.leaders.leader_of(topic.partitions[partition].group_id)[0] >= 0:
+def _refuse_unclean(services: Services, partition: PartitionImage) -> _Outcome:
+    if services.broker.leaders.leader_of(partition.group_id)[0] >= 0:
         return _Outcome(ErrorCode.ELECTION_NOT_NEEDED, "The partition has a leader.")
     return _Outcome(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, _UNCLEAN_TEXT)
 
 
-async def _elect(services: Services, name: str, number: int, timeout_ms: int) -> _Outcome:
-    topic = services.topic(name)
-    if topic is None or not 0 <= number < len(topic.partitions):
-        return _Outcome(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "There is no such partition.")
+def _refuse_preferred(services: Services, partition: PartitionImage) -> _Outcome:
+    """No error if the leadership must be transferred."""
     broker = services.broker
-    partition = topic.partitions[number]
     group, preferred = partition.group_id, partition.replicas[0]
     if broker.leaders.leader_of(group)[0] == preferred:
         return _Outcome(ErrorCode.ELECTION_NOT_NEEDED, "The preferred replica is the leader already.")
@@ -118,16 +122,31 @@ async def _elect(services: Services, name: str, number: int, timeout_ms: int) ->
     if preferred not in broker.administration.alive() or (isr and preferred not in isr):
         text = f"The preferred leader, broker {preferred}, is not running or not in sync."
         return _Outcome(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, text)
+    return _Outcome()
+
+
+async def _transfer(services: Services, waiting: list[tuple[PartitionImage, PartitionResult]], timeout_ms: int) -> None:
+    """Ask the leaders until the preferred replicas lead. Sets the error of those that do not in time."""
+    broker = services.broker
     clock = broker.clock
-    start_ms = clock.now_ms()
-    repeat_ms, poll_ms = start_ms, _POLL_MS_MIN
-    while (now_ms := clock.now_ms()) < start_ms + timeout_ms:
-        leader, _ = broker.leaders.leader_of(group)
-        if leader == preferred:
-            return _Outcome()
-        if leader >= 0 and now_ms >= repeat_ms:
-            repeat_ms = now_ms + _REPEAT_MS
-            broker.administration.transfer_leader(group, leader, preferred)
-        await sleep(clock, poll_ms)
-        poll_ms = min(2 * poll_ms, _POLL_MS_MAX)
-    return _Outcome(ErrorCode.REQUEST_TIMED_OUT, f"Broker {preferred} did not become leader within {timeout_ms} ms; the transfer may still succeed.")
+    end_ms, poll_ms = clock.now_ms() + timeout_ms, _POLL_MS_MIN
+    repeat_ms: dict[bytes, int] = {}
+    while waiting and clock.now_ms() < end_ms:
+        checked, waiting = waiting, []
+        for count, (partition, result) in enumerate(checked, 1):
+            if count % STARTED_PER_TURN == 0:
+                await asyncio.sleep(0)
+            group, preferred = partition.group_id, partition.replicas[0]
+            leader, _ = broker.leaders.leader_of(group)
+            if leader == preferred:
+                continue
+            waiting.append((partition, result))
+            if leader >= 0 and clock.now_ms() >= repeat_ms.get(group, 0):
+                repeat_ms[group] = clock.now_ms() + _REPEAT_MS
+                broker.administration.transfer_leader(group, leader, preferred)
+        if waiting:
+            await sleep(clock, poll_ms)
+            poll_ms = min(2 * poll_ms, _POLL_MS_MAX)
+    for partition, result in waiting:
+        result.error_code = ErrorCode.REQUEST_TIMED_OUT
+        result.error_message = f"Broker {partition.replicas[0]} did not become leader within {timeout_ms} ms; the transfer may still succeed."

@@ -15,6 +15,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.handlers.long_responses import Build, Steps
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
+from broker.memory import text_bytes
 from broker.network.request import Request, Route
 from broker.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse, TransactionState
 from broker.security.acls import Operation, Resource
@@ -24,6 +25,8 @@ VERSIONS = (0, 2)
 
 MATCH_ELEMENTS = 12
 """Matching an id takes as long as so many elements of a response."""
+WORK_PER_ELEMENT, WORK_MAX = 500, 4_000_000
+"""Length of an id times the instructions of the expression. Each may take 7 ns."""
 EXPRESSION_BYTES_MAX = 4096
 PROGRAM_BYTES_MAX = 1 << 20
 """Memory limit of a compiled expression. A larger one is refused as invalid."""
@@ -42,7 +45,7 @@ def handle(services: Services, request: Request, body: ListTransactionsRequest) 
 def _build(services: Services, request: Request, body: ListTransactionsRequest) -> Steps[ListTransactionsResponse]:
     states = {_BY_TEXT[text] for text in body.state_filters if text in _BY_TEXT}
     producer_ids = frozenset(body.producer_id_filters)  # up to 8,000
-    matches = _matcher(body.transactional_id_pattern) if body.transactional_id_pattern else None
+    matches, program_size = _matcher(body.transactional_id_pattern) if body.transactional_id_pattern else (None, 0)
     now_ms = services.broker.wall_time_ms()
 
     rights = services.authorizer.rights(request.connection)
@@ -52,31 +55,37 @@ def _build(services: Services, request: Request, body: ListTransactionsRequest) 
             (not body.state_filters or transaction.state in states)
             and (not producer_ids or transaction.producer_id in producer_ids)
             and (body.duration_filter < 0 or (transaction.state not in IDLE and now_ms - transaction.started_ms > body.duration_filter))
-            and (matches is None or matches(transaction.transactional_id) is not None)
             and (rights is None or rights.may(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID, transaction.transactional_id))
         )
 
     listed: list[TransactionState] = []
     for transaction in services.broker.transactions.list_transactions():
-        yield 1 if matches is None else MATCH_ELEMENTS
-        if wanted(transaction):
-            name, producer_id = transaction.transactional_id, transaction.producer_id
+        name, producer_id = transaction.transactional_id, transaction.producer_id
+        work = program_size * text_bytes(name)
+        yield 1 if matches is None else MATCH_ELEMENTS + work // WORK_PER_ELEMENT
+        if not wanted(transaction):
+            continue
+        if work > WORK_MAX:
+            raise KafkaError(ErrorCode.INVALID_REGULAR_EXPRESSION)
+        if matches is None or matches(name) is not None:
             listed.append(TransactionState(transactional_id=name, producer_id=producer_id, transaction_state=transaction.state.text))
     unknown = [text for text in body.state_filters if text not in _BY_TEXT]
     return ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed)
 
 
-def _matcher(expression: str) -> Callable[[str], object]:
-    """Function that matches a whole id. Raises KafkaError(INVALID_REGULAR_EXPRESSION)."""
+def _matcher(expression: str) -> tuple[Callable[[str], object], int]:
+    """Function that matches a whole id, and its number of instructions. Raises KafkaError(INVALID_REGULAR_EXPRESSION)."""
     import re2  # here, because few requests need it and it takes some ms
 
     options = re2.Options()
     options.max_mem = PROGRAM_BYTES_MAX
     options.log_errors = False
+    options.never_capture = True
     try:
         if len(expression.encode()) <= EXPRESSION_BYTES_MAX:
-            matches: Callable[[str], object] = re2.compile(expression, options).fullmatch
-            return matches
+            program = re2.compile(expression, options)
+            re2.purge()  # it would keep the last 128
+            return program.fullmatch, program.programsize
     except (re2.error, UnicodeEncodeError):
         pass
     raise KafkaError(ErrorCode.INVALID_REGULAR_EXPRESSION)

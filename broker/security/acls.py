@@ -5,6 +5,7 @@ Of all ACLs that match a request, one that denies wins over those that allow. Wi
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from functools import lru_cache
@@ -118,11 +119,17 @@ AclKey = tuple[int, int, str]
 Acls = Mapping[AclKey, tuple[Acl, ...]]
 
 
+def of_named_resource(acls: Acls, wanted: AclFilter) -> tuple[Acl, ...] | None:
+    """All ACLs of the resource that `wanted` names. None if it can match several resources."""
+    if wanted.resource != Resource.ANY and wanted.pattern in (Pattern.LITERAL, Pattern.PREFIXED) and wanted.name is not None:
+        return acls.get((wanted.resource, wanted.pattern, wanted.name), ())
+    return None
+
+
 def select(acls: Acls, wanted: AclFilter) -> Iterator[Acl]:
     """The ACLs that `wanted` matches."""
-    if wanted.resource != Resource.ANY and wanted.pattern in (Pattern.LITERAL, Pattern.PREFIXED) and wanted.name is not None:
-        candidates = acls.get((wanted.resource, wanted.pattern, wanted.name), ())
-    else:
+    candidates = of_named_resource(acls, wanted)
+    if candidates is None:
         candidates = tuple(acl for key, found in acls.items() if _selects(wanted, *key) for acl in found)
     for acl in candidates:
         if (
@@ -161,10 +168,35 @@ def _permitted(resource: int, allowed: int, denied: int) -> int:
     return sum(1 << operation for operation in OPERATIONS[Resource(resource)] if _allows(operation, allowed, denied))
 
 
+class Prefixes:
+    """Finds the prefixes that a name begins with. `_shorter`: for each one, the longest other one that it begins with."""
+
+    __slots__ = ("_shorter", "_sorted")
+
+    def __init__(self, prefixes: set[str]) -> None:
+        self._sorted = sorted(prefixes)
+        self._shorter: dict[str, str | None] = {}
+        before: str | None = None
+        for prefix in self._sorted:
+            while before is not None and not prefix.startswith(before):
+                before = self._shorter[before]
+            self._shorter[prefix] = before
+            before = prefix
+
+    def of(self, name: str) -> Iterator[str]:
+        """The last prefix that is not sorted after `name` begins with all of them."""
+        position = bisect_right(self._sorted, name)
+        prefix = self._sorted[position - 1] if position else None
+        while prefix is not None:
+            if name.startswith(prefix):
+                yield prefix
+            prefix = self._shorter[prefix]
+
+
 class Rules:
     """The ACLs and settings of one metadata version. `super_users` may do everything. `is_open`: everybody may use a resource that no ACL matches.
 
-    `answers`: cached decisions, by (rights, operation, resource type, name). `prefixes`: lengths of the prefixes that occur in ACLs.
+    `answers`: cached decisions, by (rights, operation, resource type, name). `prefixes`: those that occur in ACLs.
     `grants`: the ACLs by client, because thousands of users can have a right to the same resource.
     """
 
@@ -175,7 +207,7 @@ class Rules:
         self.super_users = super_users
         self.is_open = is_open
         self.answers: dict[tuple[Rights, int, int, str | None], bool] = {}
-        self.prefixes = sorted({len(name) for _, pattern, name in acls if pattern == Pattern.PREFIXED})
+        self.prefixes = Prefixes({name for _, pattern, name in acls if pattern == Pattern.PREFIXED})
         self.grants = _by_client(acls)
 
 
@@ -241,10 +273,8 @@ class Rights:
         """The keys under which there can be ACLs for a resource."""
         yield (resource, Pattern.LITERAL, name)
         yield (resource, Pattern.LITERAL, EVERYTHING)
-        for length in self.rules.prefixes:
-            if length > len(name):
-                break
-            yield (resource, Pattern.PREFIXED, name[:length])
+        for prefix in self.rules.prefixes.of(name):
+            yield (resource, Pattern.PREFIXED, prefix)
 
     def _own(self) -> list[dict[AclKey, Masks]]:
         if self._grants is None:
@@ -285,4 +315,4 @@ class Rights:
         resource, pattern, name = key
         if pattern == Pattern.LITERAL and (name == EVERYTHING or key in denied):
             return name != EVERYTHING
-        return any((resource, Pattern.PREFIXED, name[:length]) in denied for length in self.rules.prefixes if length <= len(name))
+        return any((resource, Pattern.PREFIXED, prefix) in denied for prefix in self.rules.prefixes.of(name))

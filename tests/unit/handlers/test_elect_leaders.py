@@ -82,6 +82,16 @@ async def test_a_long_response_is_built_in_several_turns(world: World, monkeypat
         return PartitionResult(**fields)
 
     monkeypatch.setattr(elect_leaders, "PartitionResult", result)
-    monkeypatch.setattr(elect_leaders, "ELEMENTS_PER_TURN", 4)
+    monkeypatch.setattr(elect_leaders, "_CHECKED_PER_TURN", 4)
     assert len(await elect(world, [TopicPartitions(topic="nope", partitions=list(range(10)))])) == 10
     assert events.index("other work") <= 4
+
+
+async def test_partitions_have_no_tasks_of_their_own(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They took 10 MB for 10,000 partitions, in each request."""
+    world.broker.add_topic("wide", 300)
+    world.broker.leaders.known.update({one.group_id: (2, 3) for one in world.broker.image.topics["wide"].partitions})
+    tasks: list[int] = []
+    monkeypatch.setattr(world.broker.administration, "transfer_leader", lambda *_: tasks.append(len(asyncio.all_tasks())))
+    assert set((await elect(world, None)).values()) == {ErrorCode.REQUEST_TIMED_OUT}
+    assert len(tasks) >= 300 and max(tasks) < 5

@@ -88,3 +88,15 @@ async def test_listing_many_ids_does_not_block_the_event_loop(pattern: str | Non
     assert (error, len(found)) == (0, 0 if pattern else 3000)
     counting.cancel()
     assert turns > 4
+
+
+async def test_a_pattern_that_takes_too_long_for_one_id_is_refused() -> None:
+    world = world_with("ab" * 16_000)
+    assert await ask(world, transactional_id_pattern="[ab]*a[ab]{999}") == (ErrorCode.INVALID_REGULAR_EXPRESSION, [])
+    assert await ask(world, transactional_id_pattern="app-.*-[0-9a-f]{32}") == (0, [])
+
+
+def test_groups_of_a_pattern_are_not_captured() -> None:
+    """With 500 of them, each id took 20 ms."""
+    match: Any = list_transactions._matcher("(.*)(.*)")[0]("app")
+    assert match.groups() == ()

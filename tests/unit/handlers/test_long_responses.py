@@ -11,7 +11,16 @@ from broker.errors import ErrorCode
 from broker.handlers import large_requests, long_responses
 from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.partition.producers import ProducerDescription
-from broker.protocol._generated import describe_groups, describe_producers, metadata, offset_commit, offset_fetch, sync_group
+from broker.protocol._generated import (
+    describe_groups,
+    describe_producers,
+    describe_topic_partitions,
+    describe_user_scram_credentials,
+    metadata,
+    offset_commit,
+    offset_fetch,
+    sync_group,
+)
 from broker.protocol.message import Message
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
@@ -144,3 +153,19 @@ async def test_a_right_that_ends_while_another_topic_is_created_gives_an_error(m
     request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name=name) for name in ("old", "new")])
     response = await world.client("ann").acall(request, metadata.MetadataResponse, 9)
     assert [topic.error_code for topic in response.topics] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED] * 2
+
+
+async def test_topics_that_a_client_may_not_see_are_skipped_in_several_turns(world: World) -> None:
+    events = world.broker.image.topics["events"]
+    world.broker.change_image(topics={f"t{number}": events for number in range(MANY)}, users={"ann": {}})
+    world.enforce()
+    request = describe_topic_partitions.DescribeTopicPartitionsRequest(cursor=None)
+    response = await answered_later(world.client("ann"), request, describe_topic_partitions.DescribeTopicPartitionsResponse, 0)
+    assert (response.topics, response.next_cursor) == ([], None)
+
+
+async def test_all_users(world: World) -> None:
+    world.broker.change_image(users={f"u{number}": {} for number in range(MANY)})
+    request = describe_user_scram_credentials.DescribeUserScramCredentialsRequest(users=None)
+    response = await answered_later(world.client(), request, describe_user_scram_credentials.DescribeUserScramCredentialsResponse, 0)
+    assert len(response.results) == MANY

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers import describe_acls
+from broker.handlers import delete_acls, describe_acls
 from broker.handlers.authorization import DENIED
 from broker.handlers.permissions import RULES
 from broker.handlers.registry import HANDLERS
@@ -438,3 +438,12 @@ async def test_other_requests_run_while_thousands_of_acls_are_listed() -> None:
     found = await describe_acls.handle(world.services, cast(Any, None), build(message(29, "Request"), everything))
     other.cancel()
     assert (len(found.resources), turns >= 3) == (3_001, True)
+
+
+@pytest.mark.parametrize(("count", "matched"), [(3, [3] * 20), (6_000, [6_000] + [0] * 19)])
+async def test_filters_that_match_many_acls_are_applied_one_after_the_other(count: int, matched: list[int]) -> None:
+    world = world_with(*(allow(O.READ, TOPIC, f"t{number}") for number in range(count)))
+    everything = _ANY_ACL | dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+    found = await delete_acls.handle(world.services, cast(Any, None), build(message(31, "Request"), {"filters": [everything] * 20}))
+    assert [len(one.matching_acls) for one in found.filter_results] == matched
+    assert not world.broker.image.acls

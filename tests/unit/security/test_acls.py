@@ -7,7 +7,10 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from broker.security.acls import Acl, AclKey, Operation, Pattern, Permission, Resource, Rights, Rules
+from hypothesis import given
+from hypothesis import strategies as st
+
+from broker.security.acls import Acl, AclKey, Operation, Pattern, Permission, Prefixes, Resource, Rights, Rules
 
 
 def steps(work: Callable[[], object]) -> int:
@@ -53,3 +56,13 @@ def test_rights_that_are_taken_back_by_a_prefix_are_found_quickly() -> None:
     names = [f"{'app.' * 60}{number}" for number in range(500)]
     made = rules(acl("ann", "app.", Pattern.PREFIXED, Permission.DENY), *(acl("ann", name) for name in names))
     assert steps(lambda: Rights(made, "ann", "h").may_somewhere(Operation.WRITE, Resource.TOPIC)) < 20 * len(names)
+
+
+def test_prefixes_of_other_names_cost_nothing() -> None:
+    made = rules(*(acl("ann", "p" * length + ".", Pattern.PREFIXED) for length in range(200)))
+    assert steps(lambda: Rights(made, "ann", "h").may(Operation.WRITE, Resource.TOPIC, "x" * 200)) < 100
+
+
+@given(st.sets(st.text("abc", max_size=4), max_size=30), st.text("abc", max_size=6))
+def test_all_prefixes_of_a_name_are_found(prefixes: set[str], name: str) -> None:
+    assert sorted(Prefixes(prefixes).of(name)) == sorted(filter(name.startswith, prefixes))
