@@ -34,6 +34,7 @@ COMPILED = (
     "wal/group_log",
     "wal/jobs",
     "wal/journal",
+    "wal/log_cache",
     "wal/metrics",
     "wal/read_job",
     "wal/reclaim",

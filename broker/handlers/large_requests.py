@@ -188,8 +188,15 @@ SHAPES: dict[int, Sequence[tuple[int, Shape]]] = {
     ),
 }
 """API key -> (first version, shape), newest version first."""
-EXPANDING = {9: (("groups",), 1), 15: (("groups",), 1), 32: (_RESOURCES, 10), 61: (_INDEXES, 1), 65: (("transactional_ids",), 1)}
-"""API key -> lists in which a name of two bytes can ask for megabytes, and how many of their elements a part has. Small requests are split, too."""
+EXPANDING = {
+    9: (("groups",), 1),
+    15: (("groups",), 1),
+    24: (("transactions",), 1),
+    32: (_RESOURCES, 10),
+    61: (_INDEXES, 1),
+    65: (("transactional_ids",), 1),
+}
+"""API key -> lists in which a name of two bytes can cost megabytes, and how many of their elements a part has. Small requests are split, too."""
 PAGES: dict[int, Callable[[Any], Message]] = {75: first_page}
 """API key -> function that reduces a decoded request to what its response can contain."""
 

@@ -46,9 +46,12 @@ class Group:
     `pending`: member ids that clients have received but not used yet. `round`: number of the rebalance; timers of earlier rebalances have no effect.
     `delaying`: the group is new and waits for more members (group.initial.rebalance.delay.ms), even if all known members have joined.
     `timers`: functions that cancel its timers, by member, pending member id or purpose. A timer would keep what has left until its time.
+    `_offers`: how many members support each strategy. `_metadata_bytes`: size of all their subscriptions.
     """
 
     __slots__ = (
+        "_metadata_bytes",
+        "_offers",
         "delaying",
         "generation_id",
         "group_id",
@@ -80,6 +83,8 @@ class Group:
         self.newcomers = False  # a member has joined since the initial delay was last extended
         self.round = 0
         self.timers: dict[Hashable, Callable[[], object]] = {}
+        self._offers: Counter[str] = Counter()
+        self._metadata_bytes = 0
 
     @staticmethod
     def stored(group_id: str, stored: StoredGroup) -> Group:
@@ -106,10 +111,28 @@ class Group:
 
     def add(self, member: Member) -> None:
         self.members[member.member_id] = member
+        self._count(member, 1)
         if member.instance_id is not None:
             self.statics[member.instance_id] = member.member_id
         if self.leader is None:
             self.leader = member.member_id
+
+    def update(self, member: Member, request: JoinRequest) -> None:
+        """Apply a repeated join."""
+        self.set_protocols(member, tuple(request.protocols))
+        member.update(request)
+
+    def set_protocols(self, member: Member, protocols: tuple[Protocol, ...]) -> None:
+        self._count(member, -1)
+        member.protocols = protocols
+        self._count(member, 1)
+
+    def _count(self, member: Member, sign: int) -> None:
+        self._metadata_bytes += sign * sum(len(offered.metadata) for offered in member.protocols)
+        for name in {offered.name for offered in member.protocols}:
+            self._offers[name] += sign
+            if not self._offers[name]:
+                del self._offers[name]
 
     def cancel_timer(self, key: Hashable) -> None:
         if (cancel := self.timers.pop(key, None)) is not None:
@@ -122,6 +145,7 @@ class Group:
     def remove(self, member: Member) -> None:
         self.cancel_timer(member)
         del self.members[member.member_id]
+        self._count(member, -1)
         if member.instance_id is not None and self.statics.get(member.instance_id) == member.member_id:
             del self.statics[member.instance_id]
         self.unsynced.discard(member.member_id)
@@ -178,7 +202,8 @@ class Group:
 
     def metadata_bytes(self, without: str) -> int:
         """Total size of the subscriptions of all members except `without`."""
-        return sum(len(p.metadata) for member in self.members.values() if member.member_id != without for p in member.protocols)
+        own = self.members[without].protocols if without in self.members else ()
+        return self._metadata_bytes - sum(len(offered.metadata) for offered in own)
 
     def rebalance_timeout_ms(self) -> int:
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
@@ -189,16 +214,17 @@ class Group:
             return False
         if not self.members:
             return True
-        again = request.instance_id
-        others = [m for m in self.members.values() if m.member_id != request.member_id and (again is None or m.instance_id != again)]
-        shared = _shared(others)
-        return self.protocol_type == request.protocol_type and (shared is None or any(offered.name in shared for offered in request.protocols))
+        static = self.statics.get(request.instance_id) if request.instance_id is not None else None
+        own = [self.members[member_id] for member_id in {request.member_id, static} if member_id in self.members]
+        without = Counter(name for member in own for name in {offered.name for offered in member.protocols})
+        others = len(self.members) - len(own)
+        return self.protocol_type == request.protocol_type and any(self._offers[name] - without[name] == others for name, _ in request.protocols)
 
     def choose_protocol(self) -> str:
         """Return the strategy that most members prefer among those that all support. Ties go to the first by name."""
-        candidates = _shared(list(self.members.values()))
+        candidates = frozenset(name for name, count in self._offers.items() if count == len(self.members))
         check(bool(candidates), f"group {self.group_id}: its members have no protocol in common")
-        votes = Counter(member.vote(candidates or frozenset()) for member in self.members.values())
+        votes = Counter(member.vote(candidates) for member in self.members.values())
         return max(sorted(votes), key=lambda name: votes[name])
 
     def next_generation(self) -> None:
@@ -222,15 +248,6 @@ class Group:
 
     def sync_result(self, member: Member) -> SyncResult:
         return SyncResult(ErrorCode.NONE, member.assignment, self.protocol_type, self.protocol)
-
-
-def _shared(members: list[Member]) -> frozenset[str] | None:
-    """Return the strategies that all `members` support, None without members."""
-    names: frozenset[str] | None = None
-    for member in members:
-        offered = frozenset(protocol.name for protocol in member.protocols)
-        names = offered if names is None else names & offered
-    return names
 
 
 __all__ = ["GENERATION_MAX", "Group", "GroupState", "Protocol"]

@@ -16,11 +16,12 @@ from typing import NamedTuple, TypeVar
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.group import Group, GroupState
-from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult, SyncDone, SyncResult
+from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult, Member, SyncDone, SyncResult
 from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset, OffsetManager, TopicPartition
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
 from broker.coordinator.groups.records import StoredGroup
-from broker.coordinator.groups.state import GroupsState
+from broker.coordinator.groups.responses import Responses
+from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
 from broker.coordinator.runtime.machine import Applied, Outcome
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
@@ -40,7 +41,7 @@ BACKGROUND_WAITS_MAX = 50
 WARN_EVERY_MS = 60_000
 STATE_BYTES_MAX = 24 * 1024 * 1024
 """Size of a partition's state from which on no new offsets are accepted. Replicas cannot be rebuilt with more than 32 MiB."""
-USUAL_NAME_BYTES, USUAL_ASSIGNMENT_BYTES = 100, 1_000
+USUAL_NAME_BYTES, USUAL_MEMBER_BYTES = 100, 4_000
 """Known groups within these sizes can rebalance while the stored state is at its limit."""
 TIMER_RETRY_MS = 200
 """Delay before retrying a timer that fired while the leader's lease was not valid."""
@@ -78,6 +79,7 @@ class GroupsMachine:
         "_config",
         "_deleter",
         "_leadership",
+        "_responses",
         "_shard",
         "_timers",
         "_wall_time_ms",
@@ -101,6 +103,7 @@ class GroupsMachine:
         self._clock = clock
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
+        self._responses = Responses(clock)
         self._warn_at_ms = 0
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
@@ -203,9 +206,9 @@ class GroupsMachine:
         if self._leadership == leadership:
             self._submit(group_id, action, again)
 
-    def _check_room(self, group_id: str, more_bytes: int) -> None:
-        """The responses to JoinGroup and SyncGroup have no message, so the reason is logged."""
-        if self.offsets.has_room(group_id, more_bytes):
+    def _check_room(self, group_id: str, before_bytes: int, after_bytes: int, usual_bytes: int) -> None:
+        """Raise KafkaError if a part of the group's record may not grow. The responses to its members have no message, so the reason is logged."""
+        if self.offsets.has_room(group_id, after_bytes - max(before_bytes, usual_bytes)) and self.offsets.has_reserve(after_bytes - before_bytes):
             return
         if self._clock.now_ms() >= self._warn_at_ms:
             self._warn_at_ms = self._clock.now_ms() + WARN_EVERY_MS
@@ -214,19 +217,23 @@ class GroupsMachine:
 
     def join(self, request: JoinRequest, done: JoinDone) -> None:
         def action() -> Step | None:
-            self._check_room(request.group_id, text_bytes(request.protocol_type) - USUAL_NAME_BYTES)
-            return self.rebalancer.join(request, done)
+            self._check_room(request.group_id, USUAL_NAME_BYTES, text_bytes(request.protocol_type), USUAL_NAME_BYTES)
+            group = self.rebalancer.groups.get(request.group_id)
+            if group is not None and request.instance_id in group.statics:  # its restart is stored without a SyncGroup
+                members = group.members[group.statics[request.instance_id]], Member("", request)
+                before, after = (size_of_member(member.to_store(group.protocol or "", b"")) for member in members)
+                self._check_room(request.group_id, before, after, USUAL_MEMBER_BYTES)
+            return self.rebalancer.join(request, partial(self._responses.send, done))
 
         self._submit(request.group_id, action, lambda error: done(JoinResult(error.code, request.member_id)))
 
     def sync(self, request: SyncRequest, done: SyncDone) -> None:
         def action() -> Step | None:
-            if request.assignments and (group := self.rebalancer.groups.get(request.group_id)) is not None:
-                stored = self._stored(request.group_id)
-                before = sum(len(member.assignment) for member in stored.members) if stored is not None else 0
-                granted = max(before, USUAL_ASSIGNMENT_BYTES * len(group.members))
-                self._check_room(request.group_id, sum(map(len, request.assignments.values())) - granted)
-            return self.rebalancer.sync(request, done)
+            group = self.rebalancer.groups.get(request.group_id)
+            if group is not None and group.state is GroupState.COMPLETING and group.leader == request.member_id:
+                before, after = size_of_group(self._stored(request.group_id)), size_of_group(group.to_store(request.assignments, 0))
+                self._check_room(request.group_id, before, after, USUAL_MEMBER_BYTES * len(group.members))
+            return self.rebalancer.sync(request, partial(self._responses.send, done))
 
         self._submit(request.group_id, action, lambda error: done(SyncResult(error.code)))
 

@@ -130,8 +130,7 @@ class Member:
         )
 
     def update(self, request: JoinRequest) -> None:
-        """Apply the strategies and timeouts of a repeated join."""
-        self.protocols = tuple(request.protocols)
+        """Apply the timeouts and the client of a repeated join. See `Group.update`."""
         self.rebalance_timeout_ms = request.rebalance_timeout_ms
         self.session_timeout_ms = request.session_timeout_ms
         self.client_id = request.client_id

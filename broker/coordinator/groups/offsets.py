@@ -23,6 +23,8 @@ from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
 
 FIRST_VERSION_GROUP_ID_NOT_FOUND = 9
+TRANSACTION_GROUPS_MAX, TRANSACTION_OFFSETS_MAX = 1_000, 50_000
+RESERVE_SHARE = 6
 TopicPartition = tuple[str, int]
 
 
@@ -86,7 +88,7 @@ class OffsetManager:
         for (topic, partition), value in request.offsets.items():
             known = entry.offset(topic, partition) if entry is not None else None
             if known is None or text_bytes(known.metadata) < text_bytes(value.metadata):
-                new_bytes += size_of(value)
+                new_bytes += size_of(value, topic)
             if len(value.metadata.encode()) > metadata_bytes_max:
                 errors[topic, partition] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 continue
@@ -96,7 +98,24 @@ class OffsetManager:
             records.append(offset_record(OffsetKey(request.group_id, topic, partition), value))
         if new_bytes and not (self._has_room(entry is None) and self._limit.admits(new_bytes + text_bytes(request.group_id))):
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the stored offsets of all groups have reached their limit; delete unused groups")
+        if request.transactional:
+            self._check_pending(request, entry)
         return Outcome(errors, records, request.producer)
+
+    def _check_pending(self, request: CommitRequest, entry: GroupEntry | None) -> None:
+        """Each open transaction has its own copy of an offset, and its end changes all of them at once."""
+        producer_id = request.producer[0]
+        counts = self._state.pending_counts(producer_id)
+        if len(counts) > TRANSACTION_GROUPS_MAX or sum(counts) > TRANSACTION_OFFSETS_MAX:
+            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the transaction has too many offsets; commit them in several")
+        alone = entry is None or entry.pending.keys() <= {producer_id}
+        more_bytes = sum(size_of(value, topic) for (topic, _), value in request.offsets.items())
+        if not (self.has_reserve(more_bytes) and (alone or self._has_room(False))):
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the offsets of open transactions have reached their limit; try again")
+
+    def has_reserve(self, more_bytes: int) -> bool:
+        """Whether the state may grow for a running application, which may exceed the limit a little."""
+        return more_bytes <= 0 or self._state.size_bytes + more_bytes <= self._limit.limit_bytes + self._limit.limit_bytes // RESERVE_SHARE
 
     def has_room(self, group_id: str, more_bytes: int) -> bool:
         """Whether the record of a group may be created, or grow. It shares the limits of the offsets."""

@@ -210,7 +210,7 @@ class Rebalancer:
         return self._rejoin(group, member, request, done)
 
     def _rejoin(self, group: Group, member: Member, request: JoinRequest, done: JoinDone) -> Step | None:
-        member.update(request)
+        group.update(member, request)
         member.answer_join(JoinResult(ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))  # the client gave up this earlier request
         step = self._prepare(group) if group.state is not GroupState.PREPARING else None
         member.joining = done
@@ -236,7 +236,7 @@ class Rebalancer:
         member.fail_waiting(ErrorCode.FENCED_INSTANCE_ID)
         before = (member.member_id, member.protocols, member.session_timeout_ms, member.rebalance_timeout_ms, member.client_id, member.client_host)
         group.rename(member, member_id)
-        member.update(request)
+        group.update(member, request)
         self._extend_session(group, member)
         if group.state is not GroupState.STABLE:
             return self._rejoin(group, member, request, done)
@@ -254,7 +254,8 @@ class Rebalancer:
         def lost(error: KafkaError) -> None:
             if self.groups.get(group.group_id) is group:
                 group.rename(member, before[0])
-                member.protocols, member.session_timeout_ms, member.rebalance_timeout_ms, member.client_id, member.client_host = before[1:]
+                group.set_protocols(member, before[1])
+                member.session_timeout_ms, member.rebalance_timeout_ms, member.client_id, member.client_host = before[2:]
             done(JoinResult(error.code, request.member_id))
 
         return Step((group_record(group.group_id, self._present(group)),), applied, lost)
@@ -413,6 +414,7 @@ class Rebalancer:
 
     def _watch(self, group: Group, member: Member, delay_ms: int) -> None:
         """Set the member's session timer. There is one per member; it is set again if the session was extended meanwhile."""
+        due_ms = self._context.clock.now_ms() + delay_ms
 
         def look() -> Step | None:
             if group.members.get(member.member_id) is not member:
@@ -420,6 +422,9 @@ class Rebalancer:
             left_ms = member.expires_ms - self._context.clock.now_ms()
             if left_ms > 0 or (member.waiting and not member.is_new):
                 self._watch(group, member, min(left_ms, member.session_timeout_ms) if left_ms > 0 else member.session_timeout_ms)
+                return None
+            if member.expires_ms > due_ms:  # this timer has waited for other operations, and a heartbeat may be waiting behind it
+                self._watch(group, member, 0)
                 return None
             self._remove(group, member, ErrorCode.UNKNOWN_MEMBER_ID)
             return self._after_departure(group, True)

@@ -17,6 +17,7 @@ from broker.coordinator.groups.records import (
     OffsetKey,
     RecordFormatError,
     StoredGroup,
+    StoredMember,
     StoredOffset,
     decode_group,
     decode_key,
@@ -40,18 +41,19 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, StoredGroup | None, _Offsets, _Pending]]])
 
 
-def size_of(offset: StoredOffset | None) -> int:
-    """Approximate size of an offset in the captured state."""
-    return _OFFSET_BYTES + text_bytes(offset.metadata) if offset is not None else 0
+def size_of(offset: StoredOffset | None, topic: str = "") -> int:
+    """Approximate size of an offset in the captured state. A pending one is stored with its `topic`."""
+    return _OFFSET_BYTES + len(topic) + text_bytes(offset.metadata) if offset is not None else 0
 
 
-def _size_of_group(group: StoredGroup | None) -> int:
+def size_of_member(member: StoredMember) -> int:
+    return _MEMBER_BYTES + text_bytes(member.client_id) + text_bytes(member.instance_id) + len(member.subscription) + len(member.assignment)
+
+
+def size_of_group(group: StoredGroup | None) -> int:
     if group is None:
         return 0
-    members = (
-        _MEMBER_BYTES + text_bytes(one.client_id) + text_bytes(one.instance_id) + len(one.subscription) + len(one.assignment) for one in group.members
-    )
-    return text_bytes(group.protocol_type) + text_bytes(group.protocol) + sum(members)
+    return text_bytes(group.protocol_type) + text_bytes(group.protocol) + sum(map(size_of_member, group.members))
 
 
 class GroupEntry:
@@ -90,12 +92,12 @@ class GroupEntry:
         return [offset for offset in found if offset is not None]
 
     def set_group(self, group: StoredGroup | None) -> None:
-        self.size_bytes += _size_of_group(group) - _size_of_group(self.group)
+        self.size_bytes += size_of_group(group) - size_of_group(self.group)
         self.group = group
 
     def put(self, topic: str, partition: int, offset: StoredOffset) -> None:
         partitions = self.offsets.setdefault(topic, {})
-        self.size_bytes += size_of(offset) - size_of(partitions.get(partition))
+        self.size_bytes += size_of(offset) - size_of(partitions.get(partition)) + (0 if partitions else len(topic))
         partitions[partition] = offset
 
     def drop(self, topic: str, partition: int) -> None:
@@ -104,22 +106,23 @@ class GroupEntry:
             self.size_bytes -= size_of(partitions.pop(partition, None))
             if not partitions:
                 del self.offsets[topic]
+                self.size_bytes -= len(topic)
 
     def put_pending(self, producer_id: int, topic: str, partition: int, offset: StoredOffset) -> None:
         """Store an offset of an open transaction."""
         offsets = self.pending.setdefault(producer_id, {})
-        self.size_bytes += size_of(offset) - size_of(offsets.get((topic, partition)))
+        self.size_bytes += size_of(offset, topic) - size_of(offsets.get((topic, partition)), topic)
         offsets[topic, partition] = offset
 
     def drop_pending(self, topic: str, partition: int) -> None:
         """Forget the partition's offsets of all open transactions."""
         for offsets in self.pending.values():
-            self.size_bytes -= size_of(offsets.pop((topic, partition), None))
+            self.size_bytes -= size_of(offsets.pop((topic, partition), None), topic)
 
     def end_transaction(self, producer_id: int) -> dict[tuple[str, int], StoredOffset]:
         """Remove and return the offsets of an open transaction."""
         offsets = self.pending.pop(producer_id, {})
-        self.size_bytes -= sum(map(size_of, offsets.values()))
+        self.size_bytes -= sum(size_of(offset, topic) for (topic, _), offset in offsets.items())
         return offsets
 
 
@@ -152,6 +155,10 @@ class GroupsState:
     def memory_bytes(self) -> int:
         """Approximate memory of the state."""
         return _GROUP_MEMORY_BYTES * len(self.entries) + _MEMORY_FACTOR * self.size_bytes
+
+    def pending_counts(self, producer_id: int) -> list[int]:
+        """How many offsets the producer's open transaction has in each of its groups."""
+        return [len(self.entries[group_id].pending[producer_id]) for group_id in self._writers.get(producer_id, ())]
 
     def _begin(self, group_id: str) -> GroupEntry:
         entry = self.entries.get(group_id)
@@ -232,7 +239,7 @@ class GroupsState:
             entry = self._begin(group_id)
             entry.set_group(group)
             entry.offsets = {topic: dict(partitions) for topic, partitions in offsets}
-            entry.size_bytes += sum(size_of(offset) for _, partitions in offsets for _, offset in partitions)
+            entry.size_bytes += sum(map(len, entry.offsets)) + sum(size_of(offset) for _, partitions in offsets for _, offset in partitions)
             for producer_id, written in pending:
                 for topic, partition, value in written:
                     entry.put_pending(producer_id, topic, partition, value)

@@ -94,6 +94,8 @@ class Shard:
         "_leading",
         "_locks",
         "_log",
+        "_paused",
+        "_resuming",
         "_scheduled",
         "_timer_set",
         "_wall_time_ms",
@@ -113,8 +115,8 @@ class Shard:
         self._locks: dict[str, _Lock] = {}
         self._gathered: deque[_Gathered] = deque()
         self._in_flight: list[_Gathered] = []
-        self._scheduled = False
-        self._timer_set = False
+        self._paused: deque[_Gathered] = deque()
+        self._scheduled = self._resuming = self._timer_set = False
 
     def attach(self, log: ObservedLog) -> None:
         self._log = log
@@ -155,12 +157,13 @@ class Shard:
             check(self._log is not None, f"coordinator partition {self.index} became leader before its log was attached")
             self.machine.lead(self._log.leader_epoch if self._log is not None else 0)
             return
-        never_written = [item.operation for item in self._gathered]
+        never_written = [item.operation for item in (*self._gathered, *self._paused)]
         records_bytes = sum(item.size for item in self._gathered)
         for lock in self._locks.values():
             never_written.extend(lock.queue)
         self._locks.clear()
         self._gathered.clear()
+        self._paused.clear()
         self.backlog.memory.add(-sum(operation.size_bytes for operation in never_written) - records_bytes)
         self.machine.depose()
         for operation in never_written:
@@ -230,8 +233,24 @@ class Shard:
         self.backlog.memory.add(operation.size_bytes + size)
         lock.writing += 1
         lock.exclusive = not operation.shared or outcome.exclusive
-        self._gathered.append(_Gathered(operation, outcome, size))
-        self._maybe_append()
+        if outcome.records:
+            self._gathered.append(_Gathered(operation, outcome, size))
+            self._maybe_append()
+        else:
+            self._paused.append(_Gathered(operation, outcome, 0))
+            self._maybe_resume()
+
+    def _maybe_resume(self) -> None:
+        if self._paused and not self._resuming:
+            self._resuming = True
+            self._clock.call_soon(self._resume)
+
+    def _resume(self) -> None:
+        """Continue one operation whose last step had no records. It waits for no append."""
+        self._resuming = False
+        if self._paused:
+            self._settle(self._paused.popleft(), None)
+        self._maybe_resume()
 
     def _finish(self, operation: _Operation, response: Any) -> None:
         try:
@@ -311,11 +330,9 @@ class Shard:
             self._report(f"the records of {len(taken)} operations could not be encoded; nothing was written", error)
             self._appended(AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR))
         else:
-            if batches:
+            if taken:
                 self._watch()
                 log.append_prepared(batches, self._appended)
-            elif taken:
-                self._appended(AppendResult(ErrorCode.NONE))
         for item, fenced in refused:
             self._settle(item, fenced)
 

@@ -7,7 +7,7 @@ this leader first sees the transaction, so a wrong wall clock never aborts one e
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
@@ -98,14 +98,17 @@ class Leader:
 
         self._clock.call_later(limit_ms, time_limit)
 
-    def take_timed_out(self) -> list[tuple[str, Producer]]:
-        """Return the transactions that exceed their producer's transaction.timeout.ms, to be aborted. One that stays open is returned again later."""
+    def take_timed_out(self) -> Iterator[Transaction]:
+        """The transactions that exceed their producer's transaction.timeout.ms, to be aborted. One that stays open is returned again later.
+
+        The result may be read in several turns of the event loop.
+        """
         now_ms = self._clock.now_ms()
-        old = [(name, opened) for name, opened in self._open.items() if opened.deadline_ms <= now_ms]
-        for name, opened in old:
-            self._open[name] = opened._replace(deadline_ms=now_ms + 10 * RETRY_MS)
-            log.info("%s: aborting the transaction of producer %d epoch %d: it exceeded transaction.timeout.ms", name, *opened.producer)
-        return [(name, opened.producer) for name, opened in old]
+        for name, opened in [(name, opened) for name, opened in self._open.items() if opened.deadline_ms <= now_ms]:
+            if self._open.get(name) is opened:
+                self._open[name] = opened._replace(deadline_ms=self._clock.now_ms() + 10 * RETRY_MS)
+                log.info("%.200s: aborting the transaction of producer %d epoch %d: it exceeded transaction.timeout.ms", name, *opened.producer)
+                yield self.machine.transactions[name]
 
     def expire(self, expiration_ms: int) -> None:
         """Delete transactional ids that were unused for `expiration_ms` (transactional.id.expiration.ms)."""

@@ -211,12 +211,14 @@ class TransactionMachine:
         refused = _check_producer(known, producer)
         if refused is not None or known is None:
             return _refuse(refused or ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        added = known.partitions.union(partitions)
-        if known.state is TransactionState.ONGOING and len(added) == len(known.partitions):
+        added = frozenset(partitions)
+        if known.state is TransactionState.ONGOING and added <= known.partitions:
             return Outcome(Answer())
         if self.size_bytes > OPEN_BYTES_MAX or not self.has_room(False):
             return _refuse(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # clients retry, and transactions that stay open are aborted
-        changed = known._replace(state=TransactionState.ONGOING, partitions=added, client_version=client_version, updated_ms=now_ms)
+        changed = known._replace(
+            state=TransactionState.ONGOING, partitions=known.partitions | added, client_version=client_version, updated_ms=now_ms
+        )
         if known.state is not TransactionState.ONGOING:
             changed = changed._replace(started_ms=now_ms)
         return self._write(known, changed, Answer())

@@ -162,7 +162,7 @@ class MarkerSender:
         if error == ErrorCode.TRANSACTION_COORDINATOR_FENCED:
             # A newer coordinator continues from the log.
             log.info(
-                "%s: the successor of the coordinator of term %d completes the transaction",
+                "%.200s: the successor of the coordinator of term %d completes the transaction",
                 job.transaction.transactional_id,
                 job.coordinator_epoch,
             )
@@ -171,7 +171,7 @@ class MarkerSender:
         if error == ErrorCode.INVALID_PRODUCER_EPOCH:
             # An administrator's marker with a newer epoch has ended the transaction there, and fences later writes.
             log.warning(
-                "%s: %s-%d has a newer epoch than %d and needs no marker",
+                "%.200s: %s-%d has a newer epoch than %d and needs no marker",
                 job.transaction.transactional_id,
                 *partition,
                 job.transaction.epoch,
@@ -215,12 +215,14 @@ class MarkerSender:
         self._parts.topic_exists(topic, partial(self._topic_checked, topic))
 
     def _topic_checked(self, topic: str, exists: bool | None) -> None:
-        for delivery in self._asking.pop(topic, ()):
+        deliveries = self._asking.pop(topic, ())
+        if exists is False:
+            log.info("%s was deleted; %d markers of transactions are not needed", topic, len(deliveries))
+        for delivery in deliveries:
             job, partition = delivery
             if exists is not False:
                 self._retry_later(delivery)
             elif not job.cancelled:
-                log.info("%s: %s-%d was deleted; no marker is needed", job.transaction.transactional_id, *partition)
                 job.remaining.discard(partition)
                 self._maybe_done(job)
 

@@ -6,7 +6,7 @@ only sleep and retry. Loop thread only; no asyncio.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -28,6 +28,7 @@ from broker.settings import int_setting
 from raft.api import Clock
 
 MARKERS_WAIT_MS = 200
+ABORTS_PER_TURN, ABORTED_PARTITIONS_PER_TURN = 50, 5_000
 TICK_MS = 1_000
 EXPIRY_TICKS = 60
 
@@ -99,11 +100,20 @@ class TransactionService:
         self._clock.call_later(TICK_MS, self._tick)  # first, so that an error below does not stop the timer
         self._ticks += 1
         expiration_ms = int_setting(self._parts.settings, "transactional.id.expiration.ms")
-        for leader in self._leading_here():
-            for name, producer in leader.take_timed_out():
-                self._abort_timed_out(name, producer)
-            if self._ticks % EXPIRY_TICKS == 0:
+        leaders = self._leading_here()
+        self._abort_in_turns(transaction for leader in leaders for transaction in leader.take_timed_out())
+        if self._ticks % EXPIRY_TICKS == 0:
+            for leader in leaders:
                 leader.expire(expiration_ms)
+
+    def _abort_in_turns(self, timed_out: Iterator[Transaction]) -> None:
+        partitions = 0
+        for count, transaction in enumerate(timed_out, 1):
+            self._abort_timed_out(transaction.transactional_id, (transaction.producer_id, transaction.epoch))
+            partitions += len(transaction.partitions)
+            if count >= ABORTS_PER_TURN or partitions >= ABORTED_PARTITIONS_PER_TURN:
+                self._clock.call_soon(lambda: self._abort_in_turns(timed_out))
+                return
 
     def _abort_timed_out(self, transactional_id: str, producer: Producer) -> None:
         now_ms = self._parts.wall_time_ms()

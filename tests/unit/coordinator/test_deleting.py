@@ -88,3 +88,21 @@ def test_subscriptions_are_decoded_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
     steps = list(Deleter(CONFIG, groups.machine.state, groups.machine.rebalancer.find).delete_offsets("g", [("t", 0), ("u", 0)]))
     assert [step.again for step in steps] == [True] * 4 + [False]
     assert steps[-1].response == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ("u", 0): ErrorCode.NONE}
+
+
+def test_a_check_that_deletes_nothing_waits_for_no_append() -> None:
+    """The group's heartbeats wait meanwhile."""
+    groups = with_offsets(MANY)
+    groups.auto = False
+    groups.commit_later(1, "other")
+    groups.advance(CONFIG.retention_check_ms)
+    assert groups.beat(1, "nobody") is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_leadership_is_lost_before_the_first_step() -> None:
+    groups = with_offsets(100)
+    answer: Answer[None] = Answer()
+    groups.machine.delete_group("g", answer, answer.fail)
+    groups.fail_over(0)
+    groups.clock.turn()
+    assert answer.failed is ErrorCode.NOT_COORDINATOR and not groups.batches and not groups.machine.shard.backlog.memory.used_bytes

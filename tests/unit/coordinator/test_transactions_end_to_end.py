@@ -353,3 +353,26 @@ def test_a_deleted_topic_without_leader_does_not_delay_transactions() -> None:
     world.clock.advance(5_000)
     (machine,) = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader].coordinators.leading()
     assert machine.transactions["tx"].state is TransactionState.COMPLETE_COMMIT
+
+
+def test_large_transactions_time_out_in_turns_and_log_little(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    caplog.set_level("INFO")
+    monkeypatch.setattr("broker.coordinator.transactions.service.ABORTED_PARTITIONS_PER_TURN", 100)
+    world = World(3, bumps=True, loss=0)
+    world.exists = False
+    Client(world).init()
+    service = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader]
+    (machine,) = service.coordinators.leading()
+    partitions = frozenset(("deleted", number) for number in range(100))
+    large = [Transaction(str(number) * 30_000, 7 + number, 0, TransactionState.ONGOING, 0, partitions) for number in range(3)]
+    writes = [Write(encode_key(one.transactional_id), encode_value(one)) for one in large]
+    aborted: list[int] = []
+
+    def tick(_: None) -> None:
+        service._tick()
+        aborted.append(caplog.text.count("aborting"))
+
+    machine.shard.submit("any", lambda: Outcome(None, writes), tick, lambda error: None)
+    world.clock.advance(5_000)
+    assert aborted == [1] and len(caplog.text) < 100_000
+    assert {machine.transactions[one.transactional_id].state for one in large} == {TransactionState.COMPLETE_ABORT}

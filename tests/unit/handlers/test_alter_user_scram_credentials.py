@@ -7,6 +7,7 @@ from typing import Any
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers import describe_user_scram_credentials
 from broker.handlers.alter_user_scram_credentials import CHANGES_MAX
+from broker.handlers.long_responses import advance
 from broker.metadata.draft import ControllerPolicy, Draft
 from broker.metadata.operations import AlterCredentials
 from broker.metadata.records import CredentialChanged
@@ -82,7 +83,7 @@ async def test_the_work_grows_with_the_number_of_users_only(world: World) -> Non
     names = [Name(number) for number in range(500)]
     world.broker.change_image(users={name: {SHA_256: new_credential(SHA_256, "x", b"s")} for name in names[:1]})
     request = DescribeUserScramCredentialsRequest(users=[UserName(name=name) for name in names])
-    assert len(describe_user_scram_credentials.handle(world.services, None, request).results) == 500  # type: ignore[arg-type]
+    assert len(advance(describe_user_scram_credentials.handle(world.services, None, request)()).results) == 500  # type: ignore[arg-type, union-attr]
     draft = Draft(world.broker.image, ControllerPolicy())
     assert len(AlterCredentials(tuple(CredentialChanged(name, SHA_512) for name in names)).execute(draft).items) == 500
     assert len(compared) < 5_000

@@ -12,6 +12,7 @@ from broker.handlers import large_requests, long_responses
 from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.partition.producers import ProducerDescription
 from broker.protocol._generated import (
+    add_partitions_to_txn,
     describe_groups,
     describe_producers,
     describe_topic_partitions,
@@ -169,3 +170,11 @@ async def test_all_users(world: World) -> None:
     request = describe_user_scram_credentials.DescribeUserScramCredentialsRequest(users=None)
     response = await answered_later(world.client(), request, describe_user_scram_credentials.DescribeUserScramCredentialsResponse, 0)
     assert len(response.results) == MANY
+
+
+async def test_transactions_are_changed_one_at_a_time(world: World) -> None:
+    """Each change encodes all partitions of its transaction."""
+    asked = [add_partitions_to_txn.AddPartitionsToTxnTransaction(transactional_id=name) for name in "abc"]
+    request = add_partitions_to_txn.AddPartitionsToTxnRequest(transactions=asked)
+    response = await answered_later(world.client(), request, add_partitions_to_txn.AddPartitionsToTxnResponse, 4)
+    assert [one.transactional_id for one in response.results_by_transaction] == ["a", "b", "c"]

@@ -1,0 +1,80 @@
+"""Groups with many members, long subscriptions or many open transactions stay within the limits of memory and time."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.coordinator.groups import machine, offsets
+from broker.coordinator.groups.responses import SENT_PER_TURN
+from broker.errors import ErrorCode
+from tests.unit.coordinator.support import Answer, Groups
+from tests.unit.coordinator.test_offsets import marker
+from tests.unit.security.test_acls import steps
+
+LIMIT_BYTES = 60_000
+SNAPSHOT_BYTES_MAX = LIMIT_BYTES * 32 // 24
+
+
+@pytest.fixture
+def small(monkeypatch: pytest.MonkeyPatch) -> Groups:
+    monkeypatch.setattr(machine, "STATE_BYTES_MAX", LIMIT_BYTES)
+    return Groups()
+
+
+@pytest.mark.parametrize(("topic", "metadata"), [("t", "m" * 1_000), ("t" * 249, "")], ids=["metadata", "topic"])
+def test_transactions_cannot_fill_the_state_with_copies_of_a_known_offset(small: Groups, topic: str, metadata: str) -> None:
+    small.commit_offset(1, topic=topic, metadata=metadata)
+    errors = [small.commit_offset(2, topic=topic, metadata=metadata, producer=(producer, 0)) for producer in range(400)]
+    assert (errors[0], errors[-1]) == (ErrorCode.NONE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+    assert len(small.machine.capture()) < SNAPSHOT_BYTES_MAX
+    small.inject(marker(0, 0, True))
+    assert small.commit_offset(3, topic=topic, metadata=metadata, producer=(0, 0)) is ErrorCode.NONE
+
+
+def test_the_offsets_of_one_transaction_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(offsets, "TRANSACTION_OFFSETS_MAX", 2)
+    groups = Groups()
+    assert [groups.commit_offset(1, name, producer=(7, 0)) for name in "abcd"] == [ErrorCode.NONE] * 3 + [ErrorCode.MESSAGE_TOO_LARGE]
+    assert groups.commit_offset(1, "d", producer=(8, 0)) is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("instance", [None, "static"])
+def test_known_groups_cannot_fill_the_state_with_subscriptions(small: Groups, instance: str | None) -> None:
+    members = {name: small.stable_group(1, name, instance=instance, session_ms=600_000)[0].member_id for name in "abcdef"}
+    errors = []
+    for name, member in members.items():
+        joined = small.join(name, "" if instance else member, instance=instance, metadata=bytes(25_000)).value
+        errors.append(joined.error or small.sync(joined, group=name).value.error)
+    assert errors == [ErrorCode.NONE] * 2 + [ErrorCode.COORDINATOR_NOT_AVAILABLE] * 4
+
+
+def test_a_join_does_not_look_at_the_strategies_of_all_members() -> None:
+    groups = Groups()
+    strategies = [str(number) for number in range(100)]
+    member = groups.stable_group(100, protocols=strategies)[-1].member_id
+    assert steps(lambda: groups.join(member=member, protocols=strategies)) < 5_000
+
+
+def test_the_members_of_a_large_group_get_their_responses_in_several_turns() -> None:
+    groups = Groups()
+    leader, *others = groups.stable_group(SENT_PER_TURN + 10)
+    joins = [groups.join(member=one.member_id, metadata=b"new") for one in others]
+    groups.machine.leave("g", [(leader.member_id, None)], Answer(), Answer().fail)
+    assert sum(join.done for join in joins) == SENT_PER_TURN
+    groups.clock.turn()
+    assert {join.value.generation_id for join in joins} == {2}
+
+
+def test_a_heartbeat_that_waits_behind_the_session_timer_keeps_its_member() -> None:
+    groups = Groups()
+    (member,) = groups.stable_group(1)
+    groups.commit_offset(1, generation=1, member=member.member_id, topic="old")
+    groups.auto = False
+    groups.machine.delete_offsets("g", [("old", 0)], Answer(), Answer().fail)
+    groups.advance(9_000)
+    beat: Answer[ErrorCode] = Answer()
+    groups.machine.heartbeat("g", 1, member.member_id, None, beat)
+    groups.advance(2_000)
+    groups.commit()
+    groups.advance(100)
+    assert (beat.value, groups.state()) == (ErrorCode.NONE, "Stable")
