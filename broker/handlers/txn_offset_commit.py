@@ -56,7 +56,7 @@ def handle(services: Services, request: Request, body: TxnOffsetCommitRequest, r
         reply(_answer(body, errors))
 
     def failed(error: KafkaError) -> None:
-        reply(on_error(body, error.code, error.message))
+        reply(on_error(body, ErrorCode.INVALID_COMMIT_OFFSET_SIZE if error.code is ErrorCode.MESSAGE_TOO_LARGE else error.code, error.message))
 
     def verified(error: ErrorCode, message: str, _: object) -> None:
         if error:

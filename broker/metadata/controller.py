@@ -45,6 +45,7 @@ from broker.metadata.operations import (
     UnregisterBroker,
 )
 from broker.metadata.records import CredentialChanged
+from broker.metadata.topic_operations import creation_steps
 from broker.security.acls import Acl, AclFilter
 from raft.api import Clock
 
@@ -144,8 +145,10 @@ class Controller:
         self, topics: Sequence[NewTopic], timeout_ms: int, validate_only: bool, principal: str = ANONYMOUS
     ) -> Sequence[TopicResult]:
         specs = tuple(msgspec.structs.replace(topic, topic_id=self._new_id()) for topic in topics)
-        result = await self._submit_items(CreateTopics(specs, validate_only), timeout_ms, principal)
-        return self._topic_results(result, len(specs))
+        results: list[TopicResult] = []
+        for step in creation_steps(specs, self._machine.policy):
+            results += self._topic_results(await self._submit_items(CreateTopics(step, validate_only), timeout_ms, principal), len(step))
+        return results
 
     async def delete_topics(self, topics: Sequence[str | bytes], timeout_ms: int, principal: str = ANONYMOUS) -> Sequence[TopicResult]:
         """`topics`: names or 16-byte ids. The topics in the results have only name and id."""

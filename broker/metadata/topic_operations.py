@@ -13,7 +13,7 @@ import msgspec
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.assignment import check_manual_assignments, check_manual_replicas
-from broker.metadata.draft import Draft, ItemResult, OperationResult
+from broker.metadata.draft import ControllerPolicy, Draft, ItemResult, OperationResult
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operation import OperationBase
 from broker.metadata.topic_names import check_topic_collision, check_topic_name
@@ -22,6 +22,7 @@ from raft.core.replica_id import replica_of
 from wal.entry import META_TOPIC_ID
 
 TOPIC_ID_LENGTH = 16
+STEP_PARTITIONS = 2_000
 
 
 def first_voters(image: MetadataImage, replicas: tuple[int, ...]) -> tuple[int, ...]:
@@ -115,6 +116,21 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
         partitions = spec.partitions if spec.partitions > 0 else draft.policy.default_partitions
         factor = spec.replication_factor if spec.replication_factor > 0 else draft.policy.default_replication_factor
         return draft.place(spec.topic_id, (), partitions, factor)
+
+
+def creation_steps(topics: tuple[NewTopic, ...], policy: ControllerPolicy) -> list[tuple[NewTopic, ...]]:
+    """Split `topics` into operations that place their replicas within some 20 ms. Those that exceed the limit stay together, to be refused."""
+    counts = [len(topic.assignments) or (topic.partitions if topic.partitions > 0 else policy.default_partitions) for topic in topics]
+    if sum(counts) > policy.partitions_per_request_max:
+        return [topics]
+    steps: list[tuple[NewTopic, ...]] = []
+    start = placed = 0
+    for position, count in enumerate(counts):
+        if placed >= STEP_PARTITIONS:
+            steps.append(topics[start:position])
+            start, placed = position, 0
+        placed += count
+    return [*steps, topics[start:]]
 
 
 def _id_used(topic_id: bytes, image: MetadataImage) -> bool:

@@ -113,3 +113,9 @@ def test_a_member_of_an_old_generation_is_refused(world: World, group: Group) ->
     gate(world, ErrorCode.NONE)
     group.refuse = KafkaError(ErrorCode.ILLEGAL_GENERATION)
     assert codes(world.client().call(request(3), TxnOffsetCommitResponse, 3)) == [ErrorCode.ILLEGAL_GENERATION] * 2
+
+
+def test_offsets_beyond_a_limit_get_the_error_of_a_commit(world: World, group: Group) -> None:
+    gate(world, ErrorCode.NONE)
+    group.refuse = KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
+    assert world.client().call(request(3), TxnOffsetCommitResponse, 3).topics[0].partitions[0].error_code == ErrorCode.INVALID_COMMIT_OFFSET_SIZE

@@ -29,6 +29,7 @@ from broker.metadata.operations import (
     registration_error,
 )
 from broker.metadata.topic_names import check_topic_name, folded
+from broker.metadata.topic_operations import creation_steps
 from raft.core.replica_id import replica_of
 from tests.unit.metadata.support import Replica, leading, topic_id
 from wal.entry import META_TOPIC_ID, group_id
@@ -488,3 +489,10 @@ def test_the_default_number_of_partitions_counts_against_the_limit_of_a_request(
     replica = leading(policy=ControllerPolicy(default_partitions=4, partitions_per_request_max=10))
     topics = tuple(spec(name=f"t{number}", topic_id=topic_id(number), partitions=-1) for number in (1, 2, 3))
     assert [item.error for item in replica.run(CreateTopics(topics)).items] == [0, 0, ErrorCode.POLICY_VIOLATION]
+
+
+@pytest.mark.parametrize(("count", "sizes"), [(4, [4]), (10, [4, 4, 2]), (21, [21])])
+def test_many_partitions_are_created_in_steps_unless_they_are_too_many(count: int, sizes: list[int]) -> None:
+    topics = tuple(spec(name=f"t{number}", partitions=500) for number in range(count))
+    steps = creation_steps(topics, ControllerPolicy())
+    assert list(map(len, steps)) == sizes and sum(steps, ()) == topics
