@@ -88,7 +88,7 @@ class OffsetManager:
         for (topic, partition), value in request.offsets.items():
             known = entry.offset(topic, partition) if entry is not None else None
             if known is None or text_bytes(known.metadata) < text_bytes(value.metadata):
-                new_bytes += size_of(value, topic)
+                new_bytes += size_of(value)
             if len(value.metadata.encode()) > metadata_bytes_max:
                 errors[topic, partition] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 continue
@@ -96,6 +96,8 @@ class OffsetManager:
             if value.commit_timestamp_ms < 0:
                 value = value._replace(commit_timestamp_ms=now_ms)
             records.append(offset_record(OffsetKey(request.group_id, topic, partition), value))
+        if new_bytes:
+            new_bytes += sum(map(len, {topic for topic, _ in request.offsets if entry is None or topic not in entry.offsets}))
         if new_bytes and not (self._has_room(entry is None) and self._limit.admits(new_bytes + text_bytes(request.group_id))):
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the stored offsets of all groups have reached their limit; delete unused groups")
         if request.transactional:
@@ -108,9 +110,10 @@ class OffsetManager:
         counts = self._state.pending_counts(producer_id)
         if len(counts) > TRANSACTION_GROUPS_MAX or sum(counts) > TRANSACTION_OFFSETS_MAX:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the transaction has too many offsets; commit them in several")
-        alone = entry is None or entry.pending.keys() <= {producer_id}
+        others = (offsets for producer, offsets in entry.pending.items() if producer != producer_id) if entry is not None else ()
+        allowed = self._has_room(False) or all(offsets.keys().isdisjoint(request.offsets.keys()) for offsets in others)  # one copy always is
         more_bytes = sum(size_of(value, topic) for (topic, _), value in request.offsets.items())
-        if not (self.has_reserve(more_bytes) and (alone or self._has_room(False))):
+        if not (allowed and self.has_reserve(more_bytes)):
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the offsets of open transactions have reached their limit; try again")
 
     def has_reserve(self, more_bytes: int) -> bool:

@@ -78,3 +78,16 @@ def test_a_heartbeat_that_waits_behind_the_session_timer_keeps_its_member() -> N
     groups.commit()
     groups.advance(100)
     assert (beat.value, groups.state()) == (ErrorCode.NONE, "Stable")
+
+
+def test_the_name_of_a_topic_counts_once_for_its_committed_offsets(small: Groups) -> None:
+    assert {small.commit_offset(1, topic="t" * 249, partition=number) for number in range(800)} == {ErrorCode.NONE}
+
+
+def test_at_the_limit_of_the_node_each_partition_can_still_be_in_one_transaction() -> None:
+    groups = Groups()
+    for partition in (0, 1):
+        groups.commit_offset(1, partition=partition)
+    groups.machine.offsets._has_room = lambda new: False
+    errors = [groups.commit_offset(2, partition=producer % 2, producer=(producer, 0)) for producer in (0, 1, 0, 2)]
+    assert errors == [ErrorCode.NONE] * 3 + [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS]
