@@ -302,6 +302,8 @@ class Elections:
 
     def forget(self, group: RaftGroup) -> None:
         """Remove a closed group."""
+        if group.known_role == Role.LEADER:
+            self._release_members(group)
         self.unfollow(group)
         self._timers.forget(group.group_id)
         self._context.electing.pop(group.group_id, None)
@@ -377,10 +379,13 @@ class Elections:
 
     def role_changed(self, group: RaftGroup) -> None:
         """The role, term or leader of a group has changed: notify its state machine and its owner, and arm the timers of the new role."""
-        self._post.route_all(group)  # messages from before the change are sent before the notice of it
         core = group.core
         role, term, leader = core.role, core.term, core.leader
         was_leader, previous_term = group.known_role == Role.LEADER, group.known_term
+        if role != Role.LEADER and not was_leader:
+            # It may have won and lost its leadership since the last call. No notice would follow its announcements.
+            core.messages = [message for message in core.messages if message.type != MessageType.HEARTBEAT]
+        self._post.route_all(group)  # messages from before the change are sent before the notice of it
         term_changed = term != previous_term
         leader_changed = leader != group.known_leader or term_changed
         outvoted = group.known_role == Role.CANDIDATE and role == Role.FOLLOWER and not leader and not term_changed
@@ -445,20 +450,25 @@ class Elections:
         group.watch_quorum()
 
     def _lost_leadership(self, group: RaftGroup, previous_term: int) -> None:
-        """Notify the followers before the next heartbeat that we no longer lead this group, and stop serving requests."""
+        """Tell the other nodes that we no longer lead this group, and stop serving requests."""
         core, group_id = group.core, group.group_id
         now, text = self._context.clock.now_ms(), "%s: stepped down from leadership of term %d (now term %d)"
         self._repeated.write(now, logging.INFO, _STEPPED_DOWN, group_id, text, group.name, previous_term, core.term)
         self._post.withdraw(group_id, previous_term)
         self._timers.disarm(group.group_id, TimerKind.CHECK_QUORUM)
         self._timers.disarm(group.group_id, TimerKind.TRANSFER)
+        self._release_members(group)
+        group.stop_leading()
+
+    def _release_members(self, group: RaftGroup) -> None:
+        """Notify the followers before the next heartbeat. They would take it as a sign of life of their leader, and never campaign or vote."""
+        core, group_id = group.core, group.group_id
         for peer in self._context.peers.values():
             peer.agreed.pop(group_id, None)
             # Also members that have not confirmed our term: they may follow us, and only their response was lost.
             if peer.out[Lane.CONTROL] and any(node_of(replica) == peer.node for replica in core.membership.members):
                 notice = Message(MessageType.HEARTBEAT_RESPONSE, core.replica, group.replica_on(peer.node), core.term, reject=True)
                 peer.requests[Lane.CONTROL].append((group_id, notice))
-        group.stop_leading()
 
     def watch_led_with(self, peer: Peer) -> None:
         """The peer may be lost: check the quorum of every group that we lead and that has a replica there."""

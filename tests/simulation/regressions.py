@@ -14,6 +14,7 @@ REGRESSIONS: dict[int, str] = {
     80395: "a transfer timed out although its target had been elected, and the lease of the old leader counted again",
     91458: "after an installed snapshot, a trim and a crash without a checkpoint, the log claimed to begin at index 1",
     720073: "a false alarm: an acknowledgement arrived after its replica had been damaged, and the checker no longer counted that copy",
+    903652: "a replica won and lost its leadership between two turns; it was announced but never withdrawn, and a follower waited forever",
 }
 
 COORDINATOR_REGRESSIONS: dict[int, str] = {

@@ -131,6 +131,22 @@ class TestLosingLeadership:
         said = [line.split(" commit")[0] for line in stage.sent_to(2) if "HEARTBEAT" in line]
         assert said == ["1->2 HEARTBEAT term=1", "1->2 HEARTBEAT_RESPONSE term=1 reject"]
 
+    def test_a_leadership_that_ends_before_its_first_turn_is_not_announced(self, stage: Stage) -> None:
+        """After a pause of the process, the last vote and a failed check of the quorum come together."""
+        stage.core.campaign()
+        stage.respond(2, Message(MessageType.PRE_VOTE_RESPONSE, 2, 1, 1))
+        stage.settle()
+        stage.respond(2, Message(MessageType.VOTE_RESPONSE, 2, 1, 1))
+        assert stage.core.role == Role.LEADER
+        stage.core.quorum_lost()
+        stage.settle()
+        assert not [line for line in stage.sent_to(2) if "HEARTBEAT" in line]
+
+    def test_members_are_notified_if_the_replica_of_their_leader_is_removed(self, leader: Stage) -> None:
+        leader.driver.close_group(GROUP)
+        leader.advance(200)
+        assert leader.sent_to(2) == ["1->2 HEARTBEAT_RESPONSE term=1 reject"]
+
     def test_it_stops_serving_at_once(self, leader: Stage) -> None:
         """Requests of clients may arrive before the next turn."""
         leader.receive(3, DEPOSED)
