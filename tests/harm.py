@@ -1,4 +1,4 @@
-"""Random damage to the files of a node: a flipped bit, a block with old content, a missing end. For simulated and for real disks."""
+"""Random damage to the files of a node: a flipped bit, a block with old content, a missing end or segment. For simulated and real disks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from random import Random
 
-from wal.filesystem import FileSystem
+from wal.filesystem import FileSystem, parent
 from wal.settings import BLOCK_BYTES
 
 SEGMENT = "segment"
@@ -54,8 +54,12 @@ def choose(files: FileSystem, paths: Sequence[str], random: Random) -> tuple[str
     return kind, random.choice(found[kind])
 
 
-def harm(files: FileSystem, path: str, random: Random, earlier: Earlier) -> str:
-    """Damage the file, so that it differs from what it was. Returns how."""
+def harm(files: FileSystem, path: str, random: Random, earlier: Earlier, stopped: bool = False) -> str:
+    """Damage the file, so that it differs from what it was. Returns how. `stopped`: the node does not run."""
+    if stopped and "/wal/" in path and random.random() < 0.25:
+        files.remove(path)
+        files.sync_directory(parent(path))
+        return "removed"
     size = files.size(path)
     how = random.choice(("flipped bit", "stale block", "cut short"))
     file = files.open(path, write=True)

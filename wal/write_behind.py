@@ -104,7 +104,8 @@ class WriteBehind:
             active.end_position - active.state_bytes + entry_frames_bytes(entries) > max(self._settings.segment_bytes, active.state_bytes)
         )
         start = log.due_start()
-        if start is None and active is not None and (not full or active.last_index < active.first_index):
+        # A damaged log gets new files: its active segment may be missing or too short, and the next recovery must see that, too.
+        if start is None and active is not None and not log.quarantined and (not full or active.last_index < active.first_index):
             task = PieceTask(directory, log.key, entries, (active.number, active.end_position, active.pieces), None)
             task.resume = segments.resume
         else:

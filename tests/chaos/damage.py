@@ -38,7 +38,7 @@ def one_round(node: NodeProcess, random: Random) -> str:
             running = kind == SEGMENT and random.random() < 0.5
             if not running:
                 node.kill()
-            how = harm(FILES, path, random, earlier)
+            how = harm(FILES, path, random, earlier, not running)
         except FileNotFoundError:
             if not node.running:
                 node.start()

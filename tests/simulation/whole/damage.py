@@ -169,7 +169,7 @@ class Damaged(WholeCluster):
             process.crash("random")
             if not files.exists(path) or not files.size(path):  # the power failure has undone its creation
                 kind, path = choose(files, files.paths(), random)
-        how = harm(files, path, random, earlier[process.id])
+        how = harm(files, path, random, earlier[process.id], not running)
         self.last = f"{how} in {path} of node {process.id}{' while it runs' if running else ''}"
         self.counts[f"{kind}: {how}"] += 1
         self.scheduler.trace(self.last)

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from tests.unit.wal.helpers import GROUP, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
+from tests.unit.wal.helpers import GROUP, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
 from wal import inspect
 from wal.api import AppliedState, StartState
-from wal.entry import EntryKind
+from wal.entry import EntryKind, group_id
 from wal.errors import DamageError, DiskFullError, InvariantError
 from wal.group_log import GroupLog
 from wal.jobs import WriteBehindJob
@@ -259,3 +259,21 @@ def test_an_installed_snapshot_can_be_the_start_of_the_log() -> None:
     store.close()
     log = open_store(fs).groups[GROUP]  # type: ignore[assignment]
     assert (log.first_index, log.last_index, log.applied_state) == (51, 50, AppliedState(50, b"installed"))
+
+
+@pytest.mark.parametrize("written", [0, 45])
+def test_a_log_whose_active_segment_is_missing_does_not_stop_the_others(written: int) -> None:
+    """Its entries must leave the journal, however long its repair has to wait."""
+    fs, store, log = rolled()
+    for count in (written, 2):
+        commit(store, log, count)
+        checkpoint(store)
+    assert log.has_writable
+    fs.crash(Random(1), "none")
+    missing = segment_files(fs)[-1]
+    fs.remove(f"/d/wal/topic/{missing}")
+    for partition in range(2):
+        store = open_store(fs)
+        write(store, store.create_group(group_id(b"o" * 16, partition), "other", b"voters"), 100, 2000)
+        assert "is missing" in store.groups[GROUP].quarantined and missing not in fs.list("/d/wal/topic")
+        store.close()
