@@ -150,8 +150,11 @@ class Worker(Client):
         )
         generation, generations, group = membership.generation, workload.generations, membership.group
         version: Any = _Version(5 if producer.bumps else 4)
+        step, epoch = self.steps, producer.id
 
         def commit(node: SimNode, done: Callable[[ErrorCode], None]) -> None:
+            if not producer.bumps and self.steps != step and producer.id == epoch:
+                return  # without KIP-890, no broker can tell this late request from one of the next transaction (docs/transactions.md)
             newest = generations.newest[group]
 
             def reply(answer: Any) -> None:

@@ -382,17 +382,21 @@ class TestFaultIsolation:
 
 
 def test_timer_of_a_deleted_group_does_not_affect_its_successor(groups: Groups) -> None:
-    """The deleted group has a timer for an unused member id. It fires while the new group rebalances."""
+    """The deleted group has a timer for an unused member id. It fires during the deletion, and waits behind the first join of the new group."""
     groups.commit_offset(1)
     groups.join(known=True, session_ms=10_000)
+    groups.advance(9_500)
+    groups.auto = False
     deleted: list[object] = []
     groups.machine.delete_group("g", deleted.append, deleted.append)
-    groups.clock.turn()
+    first = groups.join(known=True, session_ms=10_000)
+    groups.advance(1_000)
+    assert not deleted
+    groups.auto = True
+    groups.commit()
+    groups.advance(100)
     assert deleted == [None]
-    groups.advance(5_000)
-    member_id = groups.join(known=True, session_ms=10_000).value.member_id
-    groups.advance(5_000)
-    again = groups.join(member=member_id, known=True)
+    again = groups.join(member=first.value.member_id, known=True)
     groups.advance(3_000)
     assert again.value.error is ErrorCode.NONE
 
