@@ -15,6 +15,8 @@ from raft.api import Lane
 from raft.backlog import Backlog
 from raft.context import Context
 from raft.core.core import Role
+from raft.core.election import SAYS_LEADER
+from raft.core.membership import decode
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import NO_NODE, node_of
 from raft.group import RaftGroup
@@ -384,7 +386,7 @@ class Elections:
         was_leader, previous_term = group.known_role == Role.LEADER, group.known_term
         if role != Role.LEADER and not was_leader:
             # It may have won and lost its leadership since the last call. No notice would follow its announcements.
-            core.messages = [message for message in core.messages if message.type != MessageType.HEARTBEAT]
+            core.messages = [message for message in core.messages if message.type not in SAYS_LEADER]
         self._post.route_all(group)  # messages from before the change are sent before the notice of it
         term_changed = term != previous_term
         leader_changed = leader != group.known_leader or term_changed
@@ -465,10 +467,13 @@ class Elections:
         core, group_id = group.core, group.group_id
         for peer in self._context.peers.values():
             peer.agreed.pop(group_id, None)
-            # Also members that have not confirmed our term: they may follow us, and only their response was lost.
-            if peer.out[Lane.CONTROL] and any(node_of(replica) == peer.node for replica in core.membership.members):
-                notice = Message(MessageType.HEARTBEAT_RESPONSE, core.replica, group.replica_on(peer.node), core.term, reject=True)
-                peer.requests[Lane.CONTROL].append((group_id, notice))
+        # Also members that have not confirmed our term, whose response may be lost, and those whose removal may not be committed.
+        members = core.membership.members.union(*(decode(payload).members for _, payload in group.log.configurations[-2:-1]))
+        for replica in sorted(members):
+            receiver = self._context.peers.get(node_of(replica))
+            if receiver is not None and receiver.out[Lane.CONTROL]:
+                notice = Message(MessageType.HEARTBEAT_RESPONSE, core.replica, replica, core.term, reject=True)
+                receiver.requests[Lane.CONTROL].append((group_id, notice))
 
     def watch_led_with(self, peer: Peer) -> None:
         """The peer may be lost: check the quorum of every group that we lead and that has a replica there."""
