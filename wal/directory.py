@@ -83,8 +83,9 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
     replay.run(scan)
     for group in replay.groups.values():
         _check_segments(fs, directory, group)
+    orphans = find_orphans(fs, directory, checkpoint, replay.groups.values())  # after damage they stay, and must not be overwritten
     if not replay.lost and not loaded.problem:
-        replay.removals += find_orphans(fs, directory, checkpoint, replay.groups.values())
+        replay.removals += orphans
     for file in files:
         if file.generation:
             file.file.fdatasync()
@@ -158,6 +159,8 @@ def _read_journal(
     files: list[JournalFile] = []
     scanned: list[ScannedFile] = []
     folder = f"{directory}/journal"
+    if not fs.exists(folder):
+        raise DataDirectoryError(f"{folder} is missing, with the newest records and votes: restore it, or move {directory} away and join again")
     for name in fs.list(folder):
         path = f"{folder}/{name}"
         number = journal_number(name)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
-from tests.unit.wal.helpers import GROUP, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
+from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
 from wal import inspect
 from wal.api import AppliedState, StartState
 from wal.entry import EntryKind, group_id
 from wal.errors import DamageError, DiskFullError, InvariantError
+from wal.filesystem import read_file
 from wal.group_log import GroupLog
 from wal.jobs import WriteBehindJob
 from wal.memory_filesystem import MemoryFileSystem
@@ -277,3 +279,27 @@ def test_a_log_whose_active_segment_is_missing_does_not_stop_the_others(written:
         write(store, store.create_group(group_id(b"o" * 16, partition), "other", b"voters"), 100, 2000)
         assert "is missing" in store.groups[GROUP].quarantined and missing not in fs.list("/d/wal/topic")
         store.close()
+
+
+def test_a_damaged_log_does_not_overwrite_a_segment_that_no_checkpoint_names() -> None:
+    """It may have the only copy of the entries of a lost flush."""
+    fs, settings = MemoryFileSystem(Random(1)), replace(SMALL, journal_file_bytes=256 << 10)
+    fs.mkdir("/")
+    store = open_store(fs, settings)
+    log = store.create_group(GROUP, "topic", b"voters")
+    follow(log)
+    for count in (45, 2):
+        commit(store, log, count)
+        checkpoint(store)
+    start(log)
+    write(store, log, 45, 100)
+    lost, path = store.flushed_number, f"/d/wal/topic/{segment_files(fs)[-1]}"
+    commit(store, log, 1)
+    fs.crash(Random(1), "all")
+    damage_flush(fs, lost)
+    before = read_file(fs, path)
+    store = open_store(fs, settings)
+    assert store.groups[GROUP].quarantined
+    settle(store)
+    store.close()
+    assert read_file(fs, path) == before

@@ -280,6 +280,13 @@ def test_a_missing_segment_quarantines_the_group():
     assert "is missing" in store.groups[GROUP].quarantined and store.recovery_notes
 
 
+def test_a_directory_without_its_journal_is_refused(tmp_path):
+    WalStore.open(RealFileSystem(), str(tmp_path / "a"), SMALL).close()
+    (tmp_path / "a" / "journal").rename(tmp_path / "elsewhere")
+    with pytest.raises(DataDirectoryError, match="journal is missing"):
+        WalStore.open(RealFileSystem(), str(tmp_path / "a"), SMALL)
+
+
 def test_unusable_directories_are_refused(tmp_path):
     fs = RealFileSystem()
     root = str(tmp_path)
