@@ -147,7 +147,10 @@ class Controller:
         specs = tuple(msgspec.structs.replace(topic, topic_id=self._new_id()) for topic in topics)
         results: list[TopicResult] = []
         for step in creation_steps(specs, self._machine.policy):
-            results += self._topic_results(await self._submit_items(CreateTopics(step, validate_only), timeout_ms, principal), len(step))
+            result = await self._submit_items(CreateTopics(step, validate_only), timeout_ms, principal)
+            if result.error == ErrorCode.REQUEST_TIMED_OUT:
+                return results + self._topic_results(result, len(specs) - len(results))
+            results += self._topic_results(result, len(step))
         return results
 
     async def delete_topics(self, topics: Sequence[str | bytes], timeout_ms: int, principal: str = ANONYMOUS) -> Sequence[TopicResult]:

@@ -175,6 +175,14 @@ async def test_timeout_means_unknown(cluster: Cluster) -> None:
     assert "t" not in cluster.replicas[1].machine.image.topics  # the queued operation was dropped after its timeout
 
 
+async def test_a_timeout_ends_all_steps_of_a_large_creation(cluster: Cluster) -> None:
+    cluster.hold = True
+    before_ms = cluster.clock.now_ms()
+    results = await cluster.run(cluster.controllers[2].create_topics([NewTopic(f"t{number}", 500, 1) for number in range(20)], 5_000, False))
+    assert [result.error for result in results] == [ErrorCode.REQUEST_TIMED_OUT] * 20
+    assert cluster.clock.now_ms() - before_ms <= 6_000
+
+
 async def test_no_change_waits_longer_than_the_limit(cluster: Cluster) -> None:
     cluster.hold = True
     before_ms = cluster.clock.now_ms()
