@@ -40,6 +40,7 @@ class Worker(Client):
         self.membership = Membership(self, self.workload.pipeline_group, self.workload.input_topic, len(self.workload.inputs))
         self.made = 0
         self.steps = 0  # transactions begun
+        self.commits = 0  # those that have begun to commit offsets
 
     def work(self) -> Steps[None]:
         """Run until it is killed, or fenced by its successor."""
@@ -134,6 +135,8 @@ class Worker(Client):
         """Send TxnOffsetCommit through the broker's own handler. An older producer sends AddOffsetsToTxn first."""
         producer, membership, workload = self.producer, self.membership, self.workload
         partition = workload.group_of(GROUPS_TOPIC, membership.group)
+        self.commits += 1
+        number, epoch = self.commits, producer.id
         if not producer.bumps:
             error = yield from producer.add((GROUPS_TOPIC, workload.index_of(GROUPS_TOPIC, membership.group)))
             if error:
@@ -150,11 +153,10 @@ class Worker(Client):
         )
         generation, generations, group = membership.generation, workload.generations, membership.group
         version: Any = _Version(5 if producer.bumps else 4)
-        step, epoch = self.steps, producer.id
 
         def commit(node: SimNode, done: Callable[[ErrorCode], None]) -> None:
-            if not producer.bumps and self.steps != step and producer.id == epoch:
-                return  # without KIP-890, no broker can tell this late request from one of the next transaction (docs/transactions.md)
+            if not producer.bumps and self.commits != number and producer.id == epoch:
+                return  # without KIP-890, this late request could become part of the next transaction (docs/transactions.md)
             newest = generations.newest[group]
 
             def reply(answer: Any) -> None:

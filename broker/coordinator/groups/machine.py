@@ -110,9 +110,8 @@ class GroupsMachine:
         self.state = GroupsState()
         self.rebalancer = Rebalancer(config, GroupContext(clock, wall_time_ms, new_id, self._later, memory), self._stored)
         self._deleter = Deleter(config, self.state, self.rebalancer.find)
-        self.offsets = OffsetManager(
-            config, self.state, self.rebalancer.find, SizeLimit(STATE_BYTES_MAX, lambda: self.state.size_bytes, clock), has_room
-        )
+        limit = SizeLimit(STATE_BYTES_MAX, lambda: self.state.size_bytes + self.shard.coming_bytes, clock)
+        self.offsets = OffsetManager(config, self.state, self.rebalancer.find, limit, has_room)
 
     # broker.coordinator.runtime.machine.Machine
 

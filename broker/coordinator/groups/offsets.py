@@ -25,6 +25,7 @@ from broker.memory import text_bytes
 FIRST_VERSION_GROUP_ID_NOT_FOUND = 9
 TRANSACTION_GROUPS_MAX, TRANSACTION_OFFSETS_MAX = 1_000, 50_000
 RESERVE_SHARE = 6
+PENDING_FULL = "the offsets of open transactions have reached their limit; try again"
 TopicPartition = tuple[str, int]
 
 
@@ -88,7 +89,7 @@ class OffsetManager:
         for (topic, partition), value in request.offsets.items():
             known = entry.offset(topic, partition) if entry is not None else None
             if known is None or text_bytes(known.metadata) < text_bytes(value.metadata):
-                new_bytes += size_of(value)
+                new_bytes += size_of(value, topic if request.transactional else "")
             if len(value.metadata.encode()) > metadata_bytes_max:
                 errors[topic, partition] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 continue
@@ -102,7 +103,10 @@ class OffsetManager:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the stored offsets of all groups have reached their limit; delete unused groups")
         if request.transactional:
             self._check_pending(request, entry)
-        return Outcome(errors, records, request.producer)
+            new_bytes = sum(size_of(value, topic) for (topic, _), value in request.offsets.items())
+        if not self.has_reserve(new_bytes):
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, PENDING_FULL)
+        return Outcome(errors, records, request.producer, growth_bytes=new_bytes)
 
     def _check_pending(self, request: CommitRequest, entry: GroupEntry | None) -> None:
         """Each open transaction has its own copy of an offset, and its end changes all of them at once."""
@@ -112,13 +116,12 @@ class OffsetManager:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "the transaction has too many offsets; commit them in several")
         others = (offsets for producer, offsets in entry.pending.items() if producer != producer_id) if entry is not None else ()
         allowed = self._has_room(False) or all(offsets.keys().isdisjoint(request.offsets.keys()) for offsets in others)  # one copy always is
-        more_bytes = sum(size_of(value, topic) for (topic, _), value in request.offsets.items())
-        if not (allowed and self.has_reserve(more_bytes)):
-            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "the offsets of open transactions have reached their limit; try again")
+        if not allowed:
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, PENDING_FULL)
 
     def has_reserve(self, more_bytes: int) -> bool:
         """Whether the state may grow for a running application, which may exceed the limit a little."""
-        return more_bytes <= 0 or self._state.size_bytes + more_bytes <= self._limit.limit_bytes + self._limit.limit_bytes // RESERVE_SHARE
+        return more_bytes <= 0 or self._limit.count() + more_bytes <= self._limit.limit_bytes + self._limit.limit_bytes // RESERVE_SHARE
 
     def has_room(self, group_id: str, more_bytes: int) -> bool:
         """Whether the record of a group may be created, or grow. It shares the limits of the offsets."""

@@ -37,6 +37,8 @@ class Outcome(NamedTuple, Generic[R]):
     producer: tuple[int, int] = NO_PRODUCER
     exclusive: bool = False
     again: bool = False
+    growth_bytes: int = 0
+    """How much the records add to the state; see `Shard.coming_bytes`."""
 
 
 class LostError(KafkaError):

@@ -100,12 +100,14 @@ class Shard:
         "_timer_set",
         "_wall_time_ms",
         "backlog",
+        "coming_bytes",
         "index",
         "machine",
     )
 
     def __init__(self, index: int, machine: Machine, clock: Clock, wall_time_ms: WallTime, backlog: Backlog | None = None) -> None:
         self.backlog = backlog or Backlog()
+        self.coming_bytes = 0  # growth of the state by records that are not applied yet
         self.index = index
         self.machine = machine
         self._clock = clock
@@ -161,6 +163,7 @@ class Shard:
         records_bytes = sum(item.size for item in self._gathered)
         for lock in self._locks.values():
             never_written.extend(lock.queue)
+        self.coming_bytes -= sum(item.outcome.growth_bytes for item in (*self._gathered, *self._paused))
         self._locks.clear()
         self._gathered.clear()
         self._paused.clear()
@@ -231,6 +234,7 @@ class Shard:
             self._finish(operation, outcome.response)
             return
         self.backlog.memory.add(operation.size_bytes + size)
+        self.coming_bytes += outcome.growth_bytes
         lock.writing += 1
         lock.exclusive = not operation.shared or outcome.exclusive
         if outcome.records:
@@ -377,6 +381,7 @@ class Shard:
     def _settle(self, item: _Gathered, error: KafkaError | None) -> None:
         """Send the response of an operation whose records are applied, refused or lost, and run the operations that waited for it."""
         operation, outcome, records_bytes = item
+        self.coming_bytes -= outcome.growth_bytes
         self.backlog.memory.add(-operation.size_bytes - records_bytes)
         lock = self._locks.get(operation.key)  # None: leadership was lost
         continues = lock is not None and lock.draining  # in the next turn of the event loop

@@ -15,11 +15,11 @@ class SizeLimit:
     So nobody has to report a removal, and the sum cannot drift. Loop thread only.
     """
 
-    __slots__ = ("_clock", "_count", "_recount_ms", "_used_bytes", "limit_bytes")
+    __slots__ = ("_clock", "_recount_ms", "_used_bytes", "count", "limit_bytes")
 
     def __init__(self, limit_bytes: int, count: Callable[[], int], clock: Clock) -> None:
         self.limit_bytes = limit_bytes
-        self._count = count
+        self.count = count
         self._clock = clock
         self._recount_ms = 0
         self._used_bytes = limit_bytes  # never less than the present size; the first use counts it
@@ -28,7 +28,7 @@ class SizeLimit:
         """Whether there is room for `size_bytes` more, which are then added."""
         if self._used_bytes + size_bytes > self.limit_bytes and self._clock.now_ms() >= self._recount_ms:
             self._recount_ms = self._clock.now_ms() + RECOUNT_MS
-            self._used_bytes = self._count()
+            self._used_bytes = self.count()
         if self._used_bytes + size_bytes > self.limit_bytes:
             return False
         self._used_bytes += size_bytes

@@ -91,3 +91,28 @@ def test_at_the_limit_of_the_node_each_partition_can_still_be_in_one_transaction
     groups.machine.offsets._has_room = lambda new: False
     errors = [groups.commit_offset(2, partition=producer % 2, producer=(producer, 0)) for producer in (0, 1, 0, 2)]
     assert errors == [ErrorCode.NONE] * 3 + [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS]
+
+
+@pytest.mark.parametrize("copies", [True, False])
+def test_offsets_count_before_they_are_applied(small: Groups, copies: bool) -> None:
+    small.commit_offset(1, topic="t" * 249)
+    small.auto = False
+    for number in range(900):
+        small.commit_later(1, topic="t" * 249, partition=0 if copies else number, producer=(number, 0))
+    for number in range(100):
+        small.commit_later(1, partition=number, metadata="m" * 1_000)
+    small.auto = True
+    small.commit()
+    small.advance(1_000)
+    assert LIMIT_BYTES // 2 < len(small.machine.capture()) < SNAPSHOT_BYTES_MAX
+    assert small.machine.shard.coming_bytes == 0
+
+
+def test_offsets_that_are_lost_with_the_leadership_no_longer_count(small: Groups) -> None:
+    shard, small.auto = small.machine.shard, False
+    for number in range(3):
+        small.commit_later(1, partition=number)
+        small.clock.turn()
+    assert shard.coming_bytes
+    small.fail_over(1, survives=False)
+    assert shard.coming_bytes == 0
