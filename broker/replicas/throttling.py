@@ -33,6 +33,7 @@ METHOD_SHARE = "replication.share"
 CALL_TIMEOUT_MS = 2_000
 SHARE_LASTS_MS = 2_000
 """A node that has not asked for this time no longer copies."""
+UPDATED_PER_TURN = 250
 LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"
 
@@ -47,10 +48,23 @@ class Throttling:
 
     `_limits`: of this node as a leader (by its own id), and of the nodes that it copies to. `_askers`: nodes that copy to this one, and when they
     asked last. `_listed`: partitions that this node leads, and whose settings list throttled replicas or which a task moves. Their replicas are
-    throttled while they lag.
+    throttled while they lag. `_due`: those that the current round has yet to update. `_followers`: nodes with throttled replicas in that round.
     """
 
-    __slots__ = ("_askers", "_asking", "_driver", "_limits", "_links", "_listed", "_moves", "_partitions", "_settings", "_tasks")
+    __slots__ = (
+        "_askers",
+        "_asking",
+        "_driver",
+        "_due",
+        "_followers",
+        "_limits",
+        "_links",
+        "_listed",
+        "_moves",
+        "_partitions",
+        "_settings",
+        "_tasks",
+    )
 
     def __init__(
         self,
@@ -72,6 +86,8 @@ class Throttling:
         self._askers: dict[int, int] = {}
         self._asking: set[int] = set()
         self._listed: set[GroupId] = set()
+        self._due: list[GroupId] = []
+        self._followers: set[int] = set()
 
     def check_all(self, now_ms: int) -> None:
         """Update all partitions, because settings or tasks may have changed."""
@@ -85,12 +101,22 @@ class Throttling:
         if own in self._limits:
             self._limits[own].set_rate(self._rate(LEADER_RATE), now_ms)
         self._moves.update(own, now_ms)
-        followers: set[int] = set()
-        for group_id in list(self._listed):
-            self.update(group_id)
-            if group_id in self._listed:
-                followers.update(map(node_of, self._driver.groups[group_id].throttled))
-        for node in self._limits.keys() - followers - {own}:
+        if not self._due:
+            self._followers.clear()
+        self._due = self._due.copy() if self._due else list(self._listed)  # a new list ends the steps of the last call
+        self._update_some(self._due)
+
+    def _update_some(self, due: list[GroupId]) -> None:
+        """One step of a round. The last one asks the followers for their rates."""
+        if due is not self._due or self._driver.stopped:
+            return
+        for _ in range(min(len(due), UPDATED_PER_TURN)):
+            self.update(due.pop())
+        if due:
+            self._driver.clock.call_soon(lambda: self._update_some(due))
+            return
+        own = self._driver.identity.node
+        for node in self._limits.keys() - self._followers - {own}:
             del self._limits[node]
         for node in self._limits.keys() - {own}:
             self._ask(node)
@@ -112,6 +138,7 @@ class Throttling:
         listed = self._is_listed(group_id, partition)
         (self._listed.add if listed else self._listed.discard)(group_id)
         group.throttle(self._limits_of(group, partition) if listed else {})
+        self._followers.update(map(node_of, group.throttled))
 
     def _is_listed(self, group_id: GroupId, partition: Partition) -> bool:
         config = partition.config

@@ -114,6 +114,24 @@ def test_a_replica_that_the_partition_needs_is_not_throttled(broker: Broker) -> 
     assert not broker.throttled()
 
 
+def test_many_partitions_are_updated_in_steps(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second call during a round adds one step, and no second round."""
+    monkeypatch.setattr("broker.replicas.throttling.UPDATED_PER_TURN", 2)
+    stage = broker.stage
+    for group in map(stage.open, range(10, 18)):
+        stage.lead(group)
+        broker.partitions[group.group_id] = broker.partition
+    broker.configure({"follower.replication.throttled.replicas": "*"})
+    counts = []
+    for step in (broker.throttled, broker.throttled, stage.clock.one_turn, stage.turn):
+        step()
+        counts.append(sum(bool(group.throttled) for group in stage.driver.groups.values()))
+    assert counts == [2, 4, 6, 9]
+    assert len({id(group.throttled[3][0]) for group in stage.driver.groups.values()}) == 1, "all share the limit of the follower"
+    (asking,) = broker.running
+    asking.close()
+
+
 def test_no_rate_means_no_limit(broker: Broker) -> None:
     broker.settings[LEADER_RATE] = LONG_MAX
     broker.configure({"leader.replication.throttled.replicas": "*"})
