@@ -14,7 +14,7 @@ from raft.api import ReplicaStatus, StateMachine
 from raft.context import Context
 from raft.core.core import RaftCore, Role
 from raft.core.membership import superseded, voter_nodes
-from raft.core.replica_id import node_of, replica_of
+from raft.core.replica_id import node_of
 from raft.peer import NEVER, Peer
 from raft.throttling import RateLimit
 from raft.timers import TimerKind
@@ -528,10 +528,3 @@ class RaftGroup:
     def is_voter(self) -> bool:
         membership = self.core.membership
         return self.core.replica in membership.voters or self.core.replica in membership.voters_outgoing
-
-    def replica_on(self, node: int) -> int:
-        """The replica id of the member on `node`; if there is none, the id of the node's first disk.
-
-        A node that got a new disk may be a member under its old and its new id for a while: the newer id counts.
-        """
-        return max((r for r in self.core.membership.members if node_of(r) == node), default=replica_of(node))

@@ -199,9 +199,6 @@ def test_responses_of_a_node_do_not_count_for_its_replica_on_a_lost_disk() -> No
     assert world.group.quorum_contact_ms(1000) == NEVER
     peers[2] = agreed(5, 800, 2)
     assert world.group.quorum_contact_ms(1000) == 800
-    assert world.group.replica_on(3) == REBORN
-    assert world.group.replica_on(2) == 2
-    assert world.group.replica_on(9) == 9
     world.group.at_end.update({2: (0, 800, 800), 3: (0, 990, 990), REBORN: (0, 900, 900)})
     by_node = [(status.node, status.contact_ms, status.at_end_ms) for status in world.group.replicas()]
     assert by_node == [(1, 1000, 1000), (2, 800, 800), (3, NEVER, NEVER), (3, 900, 900)]
