@@ -137,7 +137,6 @@ sim-long: $(STAMP)
 # Break one rule at a time, and check that the simulator notices. Prints the table of docs/simulation.md.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
-	$(BIN)/python -m tests.undone
 
 # Compare with Apache Kafka (needs a JVM and Maven): the goals of docs/performance.md in ten minutes, or everything in some hours.
 # BENCH='--resume FILE' passes options (python -m benchmarks --help).

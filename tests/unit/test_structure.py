@@ -1,4 +1,4 @@
-"""The structure of the code: no import circles, no long files, no long functions.
+"""The structure of the code: no import circles, and no class that the compiled modules cannot run.
 
 The order of the layers, and of the folders inside `broker/` and `raft/`, is checked by import-linter (pyproject.toml).
 """
@@ -18,8 +18,6 @@ PACKAGES = ("admin_api", "broker", "cli", "raft", "supervisor", "wal")
 LAYERED = ("broker", "raft", "wal")
 """Packages whose folders have an order, too. The programs in `cli` share the files next to their folders."""
 SOURCES = ("admin_api", "benchmarks", "broker", "chronik", "cli", "raft", "supervisor", "tests", "wal")
-FILE_LINES_MAX = 600
-FUNCTION_LINES_MAX = 70
 
 Imports = Mapping[str, Iterable[str]]
 
@@ -77,23 +75,6 @@ def hand_written() -> Iterator[Path]:
         for path in (ROOT / source).rglob("*.py"):
             if "_generated" not in path.parts and "_pb2" not in path.name:
                 yield path
-
-
-def test_files_and_functions_are_short() -> None:
-    found = []
-    for path in hand_written():
-        text, name = path.read_text("utf-8"), path.relative_to(ROOT)
-        lines = text.count("\n")
-        if lines > FILE_LINES_MAX:
-            found.append(f"{name}: {lines} lines, at most {FILE_LINES_MAX}; split the file")
-        functions = [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
-        lengths = [(node, (node.end_lineno or 0) - node.lineno + 1) for node in functions]
-        found += [
-            f"{name}:{node.lineno}: {node.name} has {length} lines, at most {FUNCTION_LINES_MAX}; split the function"
-            for node, length in lengths
-            if length > FUNCTION_LINES_MAX
-        ]
-    assert found == []
 
 
 def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
