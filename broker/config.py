@@ -98,6 +98,8 @@ class AdminConfig:
     port: int = 8080
     token: str = field(default="", repr=False)
     authentication: bool = True
+    trust_loopback: bool = False
+    """Whether requests from this machine need no token even if there is one, or if clients must log in."""
     kafka_exporter_metrics: bool = False
     socket: Path | None = None
     """A worker also listens here, for its supervisor."""

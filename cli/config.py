@@ -377,6 +377,7 @@ def node_config(settings: Settings) -> NodeConfig:
             port=settings.number("admin_port"),
             token=settings.text("admin.token"),
             authentication=settings.values["admin.authentication"] is True,
+            trust_loopback=settings.values["admin.trust_loopback"] is True,
             kafka_exporter_metrics=settings.values["admin.kafka_exporter_metrics"] is True,
             socket=Path(settings.text("admin.socket")) if settings.text("admin.socket") else None,
             live_tls=TlsConfig(cert_file, settings.text("kafka_tls.key_file"), live_ca_file) if cert_file and live_ca_file else None,
