@@ -127,6 +127,7 @@ class NodeConfig:
     raft_host: str = "0.0.0.0"
     raft_port: int = 9093
     advertised_host: str = ""
+    advertised_port: int = 0  # 0: the port that is bound
     advertised_raft_address: str = ""
     cluster_enabled: bool = False
     seeds: tuple[Seed, ...] = ()

@@ -385,6 +385,7 @@ def node_config(settings: Settings) -> NodeConfig:
         raft_host=raft_host,
         raft_port=raft_port,
         advertised_host=settings.text("advertised_host"),
+        advertised_port=settings.number("advertised_port"),
         advertised_raft_address=_advertised_raft_address(settings, seeds, raft_host, raft_port),
         cluster_enabled=enabled,
         seeds=seeds if enabled else (),

@@ -101,6 +101,7 @@ _DEFINITIONS = (
     Key("admin_host", Kind.TEXT, "0.0.0.0", "Address that the admin listener binds."),
     Key("data_dir", Kind.TEXT, "", "Data directory; unset: /var/lib/chronik/data if writable, else ./chronik-data."),
     Key("advertised_host", Kind.TEXT, "", "Host name announced to clients; unset: the address they connected to."),
+    Key("advertised_port", Kind.INT, 0, "Port announced to clients, if they reach kafka_port under another number; 0: kafka_port.", 0, _PORT),
     Key("log", Kind.TEXT, "info", "Log level, or target=level pairs separated by commas.", env=("RUST_LOG",)),
     Key("log_format", Kind.TEXT, "text", "Format of log lines.", choices=("text", "json")),
     Key("log_timestamps", Kind.BOOL, True, "Begin text log lines with the time in UTC; never under journald, which adds its own."),
