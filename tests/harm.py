@@ -21,7 +21,7 @@ KINDS = {
     "format": r"/format(\.copy)?$",
     "node.json": r"/node\.json(\.copy)?$",
     "incarnation": r"/incarnation(\.copy)?$",
-    "others": r"/(raft_\d+|scrubbing\.json|lock)$",
+    "others": r"/(raft_\d+|scrubbing\.json|lock|journal_mark)$",
 }
 """All files of a data directory that the node reads, as expressions for their paths."""
 Earlier = dict[str, tuple[int, bytes]]
@@ -56,7 +56,7 @@ def choose(files: FileSystem, paths: Sequence[str], random: Random) -> tuple[str
 
 def harm(files: FileSystem, path: str, random: Random, earlier: Earlier, stopped: bool = False) -> str:
     """Damage the file, so that it differs from what it was. Returns how. `stopped`: the node does not run."""
-    if stopped and "/wal/" in path and random.random() < 0.25:
+    if stopped and ("/wal/" in path or "/journal/" in path) and random.random() < 0.25:
         files.remove(path)
         files.sync_directory(parent(path))
         return "removed"

@@ -19,6 +19,7 @@ from wal.errors import DamageError, WalError
 from wal.filesystem import FileSystem, parent, read_file
 from wal.frame import COPY_FLAG, HEADER_BYTES, BadFrame, FrameKind, Header, unpack_header
 from wal.journal import BLOCK_HEADER_BYTES, journal_number
+from wal.journal_mark import read_mark
 from wal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, read_block, scan_file, scan_journal
 from wal.segment import GroupKey, SegmentInfo, SegmentReader, parse_segment_name, segment_name, unpack_segment_header
 from wal.settings import BLOCK_BYTES
@@ -152,6 +153,7 @@ def read_journal(fs: FileSystem, directory: str) -> tuple[Checkpoint | None, lis
     """The checkpoint and the journal behind it. A node that runs may change both meanwhile, which looks like damage: then they are read again."""
     folder = f"{directory}/journal"
     salt = read_salt(fs, directory)
+    mark = read_mark(fs, directory, salt)  # before the files, which a running node writes first
     for attempt in range(TRIES):
         try:
             loaded = load_checkpoint(fs, directory)
@@ -168,7 +170,7 @@ def read_journal(fs: FileSystem, directory: str) -> tuple[Checkpoint | None, lis
             # The flushes before the first one may be deleted.
             scan = scan_journal(files, min((file.blocks[0].header.number for file in files if file.blocks), default=1) - 1, False)
         else:
-            scan = scan_journal(files, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation)
+            scan = scan_journal(files, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation, mark)
         if not changed and not scan.gaps and all(block.whole for block in scan.blocks):
             break
     return checkpoint, files, scan

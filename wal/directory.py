@@ -1,6 +1,6 @@
 """Opens a data directory: takes its lock, checks its format file and recovers its logs.
 
-Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`,
+Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`, `journal_mark`,
 `wal/<topic>/wal_<partition>_<segment>.log`, `.idx`, `raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied
 here). A new directory gets its format file last: if the file exists, the directory is complete.
 """
@@ -13,9 +13,11 @@ from dataclasses import dataclass
 from crc32c import crc32c
 
 from wal.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, load_checkpoint, write_checkpoint
+from wal.converted import write_converted
 from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, Lock, check_space, read_file
 from wal.journal import JournalFile, journal_number
+from wal.journal_mark import read_mark
 from wal.orphans import find_orphans
 from wal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, scan_file, scan_journal
 from wal.rewriting import WORK_DIRECTORY
@@ -69,7 +71,7 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
             fs.remove(f"{directory}/{name}")  # left over from a crash
     for name in fs.list(f"{directory}/{WORK_DIRECTORY}"):
         fs.remove(f"{directory}/{WORK_DIRECTORY}/{name}")
-    salt = _check_format(fs, directory, settings)
+    version, salt = _check_format(fs, directory, settings)
     loaded = load_checkpoint(fs, directory)
     checkpoint = loaded.checkpoint
     if checkpoint is None:
@@ -78,9 +80,14 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
             "move the directory away and let the node join again under a new replica id"
         )
     files, scanned = _read_journal(fs, directory, settings, salt, checkpoint)
-    scan = scan_journal(scanned, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation)
+    mark = read_mark(fs, directory, salt)
+    scan = scan_journal(scanned, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation, mark)
     replay = Replay(checkpoint)
     replay.run(scan)
+    if version == 1:
+        write_converted(fs, directory, {group_id[:16] for group_id in replay.groups})
+    if version < FORMAT_VERSION:
+        _write_format(fs, f"{directory}/format", salt)  # from now on older programs refuse the directory instead of misreading it
     for group in replay.groups.values():
         _check_segments(fs, directory, group)
     orphans = find_orphans(fs, directory, checkpoint, replay.groups.values())  # after damage they stay, and must not be overwritten
@@ -96,13 +103,13 @@ def _problem(loaded: LoadedCheckpoint) -> str:
     return f"{loaded.problem}: using the previous checkpoint" if loaded.problem else ""
 
 
-def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> int:
-    """Return the directory's salt. Initialises a new directory."""
+def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> tuple[int, int]:
+    """Return the directory's version and salt. Initialises a new directory."""
     path = f"{directory}/format"
     found, problem = read_twofold(fs, path, _unpack_format)
     if not found and not problem:
         check_space(fs, directory, settings.journal_file_bytes + 4 * BLOCK_BYTES, "to start")
-        return _make_directory(fs, directory, path)
+        return FORMAT_VERSION, _make_directory(fs, directory, path)
     if not found:
         raise DataDirectoryError(f"{problem}: restore it, or move {directory} away and let the node join again")
     version, salt = found[0]
@@ -110,9 +117,9 @@ def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> int:
         raise DataDirectoryError(
             f"{directory} has format version {version}, this program reads up to {FORMAT_VERSION}: run the program that wrote it"
         )
-    if version < FORMAT_VERSION or problem:
-        _write_format(fs, path, salt)  # from now on older programs refuse the directory instead of misreading it
-    return salt
+    if problem and version == FORMAT_VERSION:
+        _write_format(fs, path, salt)
+    return version, salt
 
 
 def _unpack_format(data: bytes) -> tuple[int, int]:

@@ -16,7 +16,7 @@ from wal.checkpoint import Checkpoint, GroupRecord, Removal, write_raft_file
 from wal.checkpoint_writer import CheckpointWriter
 from wal.entry import Buffer, GroupId
 from wal.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
-from wal.filesystem import FileSystem, check_space, parent
+from wal.filesystem import File, FileSystem, check_space, parent
 from wal.frame import Item
 from wal.group_log import GroupLog
 from wal.journal import BlockHeader, JournalFile, make_journal_file, pack_block, padded
@@ -41,10 +41,11 @@ class FlushJob:
     """Write one flush and fsync it. Any error is a FlushError and is never retried.
 
     A flush that fits into the writer's buffer is copied there at once, on the loop thread. It is then written by `run` with one system call, or by
-    io_uring (`kernel_write`, `kernel_write_done`). `run` writes a larger flush in several steps.
+    io_uring (`kernel_write`, `kernel_write_done`). `run` writes a larger flush in several steps, and also the `mark` if one is set
+    (`wal.journal_mark`).
     """
 
-    __slots__ = ("_complete", "_data", "_file", "_header", "_position", "_writer", "generation", "groups", "size_bytes")
+    __slots__ = ("_complete", "_data", "_file", "_header", "_position", "_writer", "generation", "groups", "mark", "size_bytes")
 
     def __init__(
         self, place: tuple[JournalFile, int, BlockHeader], groups: list[GroupFrames], writer: RegionWriter, complete: Callable[[FlushJob], None]
@@ -55,6 +56,7 @@ class FlushJob:
         self.groups = groups
         self._writer = writer
         self._complete = complete
+        self.mark: File | None = None
         self._data: Buffer | None = None
         if padded(self.size_bytes) <= writer.capacity:
             self._fill()
@@ -76,6 +78,8 @@ class FlushJob:
                 self._fill()
                 self._writer.finish()
                 file.fdatasync()
+            if self.mark is not None:
+                self.mark.pwrite_durably(pack_block(self._header), 0)
         except OSError as error:
             raise self._failed(error) from error
 
@@ -85,7 +89,7 @@ class FlushJob:
         The bytes do not change until the next flush.
         """
         fd = self._file.file.io_uring_fd()
-        return (fd, self._data, self._position) if self._data is not None and fd >= 0 else None
+        return (fd, self._data, self._position) if self._data is not None and fd >= 0 and self.mark is None else None
 
     def kernel_write_done(self, result: int) -> None:
         """Check the result of io_uring: durable bytes, or a negative error number. Raises FlushError unless everything was written."""

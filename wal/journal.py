@@ -129,7 +129,7 @@ class Journal:
     generations ≥ the last checkpoint's `replay_generation` or are free.
     """
 
-    __slots__ = ("current", "directory", "files", "free", "generation", "next_number", "position", "salt", "settings")
+    __slots__ = ("current", "directory", "files", "free", "generation", "mark", "marked_generation", "next_number", "position", "salt", "settings")
 
     def __init__(self, directory: str, settings: WalSettings, salt: int, generation: int, next_number: int) -> None:
         self.directory = directory
@@ -141,6 +141,8 @@ class Journal:
         self.free: list[JournalFile] = []
         self.current: JournalFile | None = None
         self.position = 0
+        self.mark: File | None = None  # see `wal.journal_mark`
+        self.marked_generation = 0
 
     @property
     def room(self) -> int:
@@ -200,3 +202,5 @@ class Journal:
     def close(self) -> None:
         for file in self.files:
             file.file.close()
+        if self.mark is not None:
+            self.mark.close()

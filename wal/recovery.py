@@ -148,11 +148,12 @@ class JournalScan:
         self.miss(self.last_number + 1, reason)
 
 
-def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_checkpoint: bool) -> JournalScan:
+def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_checkpoint: bool, mark: BlockHeader | None = None) -> JournalScan:
     """Sort the blocks of all files and find missing flushes.
 
     `checkpoint_flush`: number of the last flush in the checkpoint. Flushes up to it may be missing; groups that need entries from them detect that
-    themselves. `must_reach_checkpoint`: that flush is in a generation to be replayed, so it must exist.
+    themselves. `must_reach_checkpoint`: that flush is in a generation to be replayed, so it must exist. `mark`: a flush that is known to
+    have been durable (`wal.journal_mark`).
     """
     scan = JournalScan(last_number=checkpoint_flush)
     files = sorted(files, key=lambda file: file.generation)
@@ -161,6 +162,7 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
     places = [(file, place) for file in files for place in file.blocks]
     scan.generation = max((place.header.generation for _, place in places), default=0)
     expected = 0
+    proven = max(checkpoint_flush, mark.number if mark is not None else 0)
     for at, (file, place) in enumerate(places):
         header = place.header
         if at + 1 < len(places) and _was_ignored(file, place, places[at + 1][1]):
@@ -173,7 +175,7 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
         if header.number != wanted:
             scan.miss(header.number - 1, f"{where}: flush {header.number} follows flush {wanted - 1}")
         block = read_block(file.data, header, file.path, place.position)
-        if not block.whole and at + 1 == len(places) and header.number > checkpoint_flush and not cut:
+        if not block.whole and at + 1 == len(places) and header.number > proven and not cut:
             scan.torn = block.problem or block.bad_frames[0][1]
             break
         scan.blocks.append(block)
@@ -184,6 +186,10 @@ def scan_journal(files: list[ScannedFile], checkpoint_flush: int, must_reach_che
         scan.miss_next(f"the journal file with flush {checkpoint_flush} is missing or damaged")
     if cut:
         scan.miss_next(f"{cut[0].path}: position {len(cut[0].data)}: the file is cut short")
+    if mark is not None:
+        scan.generation = max(scan.generation, mark.generation)
+        if mark.number > scan.last_number:
+            scan.miss(mark.number, f"the newest journal file, with flush {mark.number} and all later ones, is missing or damaged")
     return scan
 
 

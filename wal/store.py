@@ -24,6 +24,7 @@ from wal.frame import Control, FrameKind
 from wal.group_log import GroupLog
 from wal.jobs import BackgroundJob, CheckpointJob, FlushJob, GroupFrames, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
 from wal.journal import BlockKind, Journal, JournalFile, make_journal_file
+from wal.journal_mark import open_mark
 from wal.numbers import NumberTable
 from wal.read_job import SegmentAccess
 from wal.reclaim import Reclaim
@@ -144,6 +145,7 @@ class WalStore:
                     self.recovery_notes.append(f"{log.topic}/{log.partition} quarantined: {reason}")
             for file in opened.files:
                 journal.add(file)
+            journal.mark = open_mark(self.fs, self.directory, opened.salt)
             if not journal.free:
                 journal.add(self._make_file())
             self._enter_next()
@@ -312,6 +314,8 @@ class WalStore:
         self._seal_wanted = False
         self._sealed = False
         self._flush = FlushJob(journal.take(BlockKind.FLUSH, length, count), groups, self._flush_writer, self._flush_complete)
+        if journal.marked_generation != journal.generation:
+            journal.marked_generation, self._flush.mark = journal.generation, journal.mark
         return self._flush
 
     def _take_seal(self) -> FlushJob:

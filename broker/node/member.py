@@ -26,6 +26,7 @@ from broker.records.expansion import ExpansionLimit
 from broker.replicas.agreement import METHOD_COMPACTED, Agreement
 from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
+from broker.replicas.converted import ConvertedTopics
 from broker.replicas.copying import Copying
 from broker.replicas.deletion import Deletions
 from broker.replicas.ends import PartitionEnds
@@ -114,6 +115,7 @@ class Member:
         self._throttling = Throttling(self.driver, self.replicas.by_id, base.settings, MoveLimits(base.image, base.leaders), base.links, base.tasks)
         base.leaders.add_listener(self._throttling.update)
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
+        self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
         self._full_disk = FullDisk(store, self.driver, base.leaders, self.leadership, base.links, base.tasks)
         self._unreachable = UnreachableLeaders(
             base.leaders, lambda: alive_nodes(self.driver), lambda: frozenset(self.driver.peers), base.links, base.tasks
@@ -218,7 +220,10 @@ class Member:
         self.meta.publish_isr(self.meta_group, now_ms, int_setting(self._base.settings, "replica.lag.time.max.ms"))
 
     def _delete_old(self, now_ms: int) -> None:
-        self.retention.run(now_ms, self.replicas.by_id)
+        if self._converted.pending:
+            self._converted.run()
+        else:
+            self.retention.run(now_ms, self.replicas.by_id)
 
     def _scrub(self, _now_ms: int) -> None:
         self.scrubbing.run(self.replicas.by_id)

@@ -308,8 +308,6 @@ def test_damage_anywhere_is_noticed_or_harmless(sealed: Sealed, harm: Harm, reco
     random = Random(recoveries)
     paths = [path for path in fs.paths() if fs.size(path) and "/raft_" not in path and not path.endswith("lock")]
     noticed = 0
-    if harm is remove:
-        paths = [path for path in paths if "/journal/" not in path]  # nothing proves that a newer one existed
     for path in paths * 8:
         trial = fs.clone()
         harm(trial, path, random, sealed.earlier)

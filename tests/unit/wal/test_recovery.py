@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
+from wal import inspect
 from wal.api import AppliedState
 from wal.checkpoint import unpack_checkpoint
 from wal.entry import group_id
@@ -113,16 +114,16 @@ def test_a_journal_file_that_is_exactly_full_is_sealed_in_the_next_one() -> None
 
 
 def journal_files(fs: MemoryFileSystem) -> dict[str, bytes]:
-    return {path: fs.open(path).pread(fs.size(path), 0) for path in fs.paths() if "/journal/" in path}
+    return {path: fs.open(path).pread(fs.size(path), 0) for path in fs.paths() if "/journal" in path}
 
 
 def keep_blocks(fs: MemoryFileSystem, before: dict[str, bytes], first: bool) -> None:
-    """Simulate a power failure during the last flush: only its first block reached the disk, or all others."""
+    """Simulate a power failure during the last flush: only its first block reached the disk, or all others. The mark was not written."""
     for path, old in before.items():
         file = fs.open(path, write=True)
         new = file.pread(file.size(), 0)
         written = [at for at in range(0, len(new), BLOCK_BYTES) if new[at : at + BLOCK_BYTES] != old[at : at + BLOCK_BYTES]]
-        for at in written[1:] if first else written[:1]:
+        for at in written[1:] if first and not path.endswith("_mark") else written[:1]:
             file.pwrite(old[at : at + BLOCK_BYTES], at)
         file.fdatasync()
     fs.crash(Random(1), "all")
@@ -410,3 +411,24 @@ def test_a_deletion_that_was_reported_as_done_is_in_both_checkpoints(restart: bo
             fs.crash(Random(1), "none")
             store, restart = open_store(fs), False
     assert with_group() == [False, False] and not restart
+
+
+@pytest.mark.parametrize("older_copy", [False, True])
+def test_the_loss_of_the_newest_journal_file_is_damage(older_copy):
+    fs, store, log = new_store()
+    first = store._journal.current
+    while store._journal.current is first:
+        before = {path: read_file(fs, path) for path in fs.paths()}
+        append(log, b"acknowledged", 1)
+        settle(store)
+    newest = store._journal.current.path
+    fs.crash(Random(1), "none")
+    if older_copy:
+        fs.open(newest, write=True).pwrite_durably(before[newest], 0)
+    else:
+        fs.remove(newest)
+        fs.sync_directory(parent(newest))
+    assert ["newest journal file" in problem.reason for problem in inspect.verify("/d", fs=fs).problems] == [True]
+    assert "newest journal file" in open_store(fs).groups[GROUP].quarantined
+    fs.crash(Random(1), "none")  # before the quarantine is durable
+    assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
