@@ -68,7 +68,7 @@ def render() -> str:
         "",
         "## Settings of topics",
         "All of Kafka's settings are accepted, validated, stored and described. In the column `acts`, `not needed` means that the purpose of the",
-        "setting is fulfilled without it, and `only false` that true is refused with the reason.",
+        "setting is fulfilled without it, and `only false` that true has no effect. A value without effect logs one warning.",
         "",
         *_settings(TOPIC_SETTINGS),
         "",
@@ -109,7 +109,7 @@ def _settings(definitions: dict[str, SettingDefinition]) -> list[str]:
 
 
 def _acts(one: SettingDefinition) -> str:
-    if one.refused:
+    if one.ceiling is not None and not one.acts:
         return "only `false`"
     return "yes" if one.acts else "not needed" if one.unneeded else "no"
 

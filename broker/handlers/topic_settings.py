@@ -13,10 +13,10 @@ from broker.settings import (
     StaticSettings,
     format_value,
     in_unit_of_topics,
-    parse,
     topic_default,
     unknown_setting,
 )
+from broker.settings.kept import stored_value
 
 
 class ConfigSource(IntEnum):
@@ -50,7 +50,7 @@ class DescribedSetting(NamedTuple):
         first = self.origins[0]
         if first.value is None or first.name == self.definition.name or first.name not in BROKER_SETTINGS:
             return first.value
-        return format_value(in_unit_of_topics(first.name, parse(BROKER_SETTINGS[first.name], first.value)))
+        return format_value(in_unit_of_topics(first.name, stored_value(BROKER_SETTINGS[first.name], first.value)[0]))
 
     @property
     def source(self) -> ConfigSource:
@@ -71,6 +71,8 @@ class SettingsView(NamedTuple):
             origins = []
             if definition.name in overrides:
                 origins.append(Origin(definition.name, overrides[definition.name], ConfigSource.TOPIC))
+            elif definition.internal:
+                continue
             for synonym in definition.synonyms:
                 if synonym in BROKER_SETTINGS:
                     origins += [origin for origin in self._broker_origins(BROKER_SETTINGS[synonym]) if origin.source != ConfigSource.DEFAULT]

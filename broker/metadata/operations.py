@@ -248,7 +248,10 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "a topic's configuration needs the topic's name")
             current = TopicKey(self.name).find(draft.image).configs
             updated = self._apply_changes(draft, current, settings.TOPIC_SETTINGS)
-            stored = draft.policy.validate_topic_configs({key: value for key, value in updated.items() if value is not None})
+            kept = {key: value for key, value in current.items() if updated[key] == value and not _valid_for_topics(key, value)}
+            stored = kept | draft.policy.validate_topic_configs(
+                {key: value for key, value in updated.items() if value is not None and key not in kept}
+            )
         elif self.resource_type == RESOURCE_BROKER:
             current = draft.image.broker_configs.get(self._broker(draft), {})
             updated = self._apply_changes(draft, current, settings.BROKER_SETTINGS)
@@ -265,8 +268,10 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
                 text = f"{KEEP_DELETED} belongs to the cluster; set it for all brokers: kraft-ctl config set broker all {KEEP_DELETED}=MS"
                 raise KafkaError(ErrorCode.INVALID_CONFIG, text)
             for key, value in stored.items():
-                if key in settings.BROKER_SETTINGS:  # unknown ones are stored unchecked, as in Kafka, for plugins and tools
+                if key in settings.BROKER_SETTINGS and value != current.get(key):  # unknown ones are stored unchecked, as in Kafka, for plugins
                     draft.policy.validate_broker_config(key, value)
+                    if key == "message.max.bytes" and int(value.strip()) > settings.MAX_MESSAGE_BYTES_LIMIT:
+                        stored[key] = str(settings.MAX_MESSAGE_BYTES_LIMIT)  # with more, an older node cannot describe any topic
         else:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unsupported resource type {self.resource_type}; known are 2 (topic) and 4 (broker).")
         draft.check_settings(stored, current)
@@ -299,6 +304,15 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
         if broker not in draft.image.brokers and broker not in draft.image.broker_configs:
             raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No broker with id {broker} found.")
         return broker
+
+
+def _valid_for_topics(key: str, value: str) -> bool:
+    """False for a value that only another release accepts. It must not prevent changes of other settings."""
+    try:
+        settings.validate_topic_config(key, value)
+    except KafkaError:
+        return False
+    return True
 
 
 def _changed_value(change: ConfigChange, current: Mapping[str, str], definition: settings.SettingDefinition | None) -> str | None:

@@ -36,12 +36,12 @@ from broker.node.progress import Progress
 from broker.node.quorum import Quorum
 from broker.node.refused import Refused
 from broker.node.replacement import Replacement
+from broker.node.setting_warnings import SettingWarnings
 from broker.node.spreading import Spreading
 from broker.node.status import NodeView
 from broker.node.task_runner import TaskRunner
 from broker.replicas.housekeeping import Housekeeping
 from broker.replicas.loads import Loads
-from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS, without_effect
 from wal.store import WalStore
 
 log = logging.getLogger("chronik_server")
@@ -110,24 +110,6 @@ class ClientSide:
         self._authentication.stop()
         await self.listener.stop(grace_ms)
         await self.dispatcher.stop()
-
-
-class SettingWarnings:
-    """Logs a warning, once, for each stored setting that is not implemented."""
-
-    def __init__(self) -> None:
-        self._logged: set[str] = set()
-
-    def on_image(self, old: MetadataImage, image: MetadataImage) -> None:
-        if old.topics is image.topics and old.broker_configs is image.broker_configs:
-            return
-        changed = [t for name, t in image.topics.items() if t.configs and old.topics.get(name) is not t and not name.startswith("__")]
-        stored = {name for topic in changed for name in without_effect(topic.configs, TOPIC_SETTINGS)}
-        for configs in image.broker_configs.values():
-            stored.update(without_effect(configs, BROKER_SETTINGS))
-        for name in sorted(stored - self._logged):
-            log.warning("setting %s is stored but not implemented; it has no effect (docs/kafka-apis.md)", name)
-        self._logged |= stored
 
 
 class Node:

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 
 from broker.errors import ErrorCode, KafkaError
 from broker.settings.broker import BROKER_SETTINGS
-from broker.settings.definition import Choices, Range, SettingDefinition, SettingType, SettingValue, check_possible, format_value, parse
+from broker.settings.definition import Choices, Range, SettingDefinition, SettingType, SettingValue, format_value, parse
+from broker.settings.kept import configured_value
 from broker.settings.topic import MAX_MESSAGE_BYTES_LIMIT, TOPIC_SETTINGS
 
 
@@ -35,9 +36,7 @@ def validate_topic_config(name: str, value: str | None) -> SettingValue:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown topic config name: {name}")
     if value is None:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {name}")
-    typed = parse(definition, value)
-    check_possible(definition, typed)
-    return typed
+    return parse(definition, value)
 
 
 def validate_topic_configs(configs: Mapping[str, str | None]) -> dict[str, str]:
@@ -52,12 +51,13 @@ def validate_topic_configs(configs: Mapping[str, str | None]) -> dict[str, str]:
 
 def validate_broker_config(name: str, value: str) -> SettingValue:
     """Validate one broker setting and return its typed value. Raises KafkaError(INVALID_CONFIG)."""
-    definition = BROKER_SETTINGS.get(name)
-    if definition is None:
+    return parse(_broker_definition(name), value)
+
+
+def _broker_definition(name: str) -> SettingDefinition:
+    if name not in BROKER_SETTINGS:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown broker config name: {name}")
-    typed = parse(definition, value)
-    check_possible(definition, typed)
-    return typed
+    return BROKER_SETTINGS[name]
 
 
 def unknown_setting(name: str) -> SettingDefinition:
@@ -77,7 +77,7 @@ def broker_settings(overrides: Mapping[str, str]) -> StaticSettings:
     """Typed values of all broker settings: the defaults with `overrides`. Raises KafkaError(INVALID_CONFIG)."""
     values = StaticSettings(_BROKER_DEFAULTS)
     for name, text in overrides.items():
-        values.configure(name, validate_broker_config(name, text))
+        values.configure(name, configured_value(_broker_definition(name), text)[0])
     return values
 
 
@@ -124,7 +124,7 @@ def without_effect(configs: Mapping[str, str], definitions: Mapping[str, Setting
     found = []
     for name in sorted(configs):
         definition = definitions.get(name)
-        if definition is not None and not (definition.acts or definition.unneeded or definition.refused):
+        if definition is not None and not (definition.acts or definition.unneeded or definition.ceiling):
             found.append(name)
     return found
 

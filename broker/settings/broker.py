@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from broker.security.credentials import MECHANISMS
 from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Range, SettingDefinition, SettingType, Valid
-from broker.settings.topic import COMPRESSION_TYPES, MAX_MESSAGE_BYTES_LIMIT, NEVER_UNCLEAN, TIMESTAMP_TYPES
+from broker.settings.topic import COMPRESSION_TYPES, NEVER_UNCLEAN, ONE_ENTRY, TIMESTAMP_TYPES
 
 AUTHORIZER, SUPER_USERS, OPEN_WITHOUT_ACLS = ACL_SETTINGS = ("authorizer.class.name", "super.users", "allow.everyone.if.no.acl.found")
 """They belong to the cluster, and act only when they are set for all brokers."""
@@ -89,20 +89,19 @@ _TOPICS = (
     _static("default.replication.factor", _T.INT, "1", "Default number of replicas of a topic.", _POSITIVE, acts=True),
     _static("create.topic.policy.class.name", _T.CLASS, None, "In Kafka, a Java class that validates new topics."),
     _static("alter.config.policy.class.name", _T.CLASS, None, "In Kafka, a Java class that validates changes of settings."),
-    SettingDefinition(
-        "unclean.leader.election.enable", _T.BOOLEAN, "false", "Default of the topic setting of this name; true is refused.", refused=NEVER_UNCLEAN
-    ),
+    SettingDefinition("unclean.leader.election.enable", _T.BOOLEAN, "false", "Default of the topic setting of this name.", ceiling=NEVER_UNCLEAN),
     _dynamic("min.insync.replicas", _T.INT, "1", "Default of the topic setting of this name.", _POSITIVE, acts=True),
     _dynamic("compression.type", _T.STRING, "producer", "Default of the topic setting of this name.", Choices(COMPRESSION_TYPES), acts=True),
     _dynamic("compression.gzip.level", _T.INT, "-1", "Default of the topic setting of this name.", Range(-1, 9, but_not=0), acts=True),
     _dynamic("compression.lz4.level", _T.INT, "9", "Default of the topic setting of this name.", Range(1, 17), acts=True),
     _dynamic("compression.zstd.level", _T.INT, "3", "Default of the topic setting of this name.", Range(-131072, 22), acts=True),
-    _dynamic(
+    SettingDefinition(
         "message.max.bytes",
         _T.INT,
         "1048588",
-        "Default of max.message.bytes of topics. At most 16 MiB here.",
-        Range(0, MAX_MESSAGE_BYTES_LIMIT),
+        "Default of max.message.bytes of topics. A value above 16 MiB acts as 16 MiB, and is stored as that.",
+        _NOT_NEGATIVE,
+        ceiling=ONE_ENTRY,
         acts=True,
     ),
 )

@@ -96,12 +96,23 @@ Valid = Range | Choices | ReplicaPairs | None
 
 
 @dataclass(frozen=True, slots=True)
+class Ceiling:
+    """The highest value that acts; False for a switch that stays off. Higher ones are accepted, and `why` continues their warning.
+
+    They are not refused, because tools such as MirrorMaker then create the topic without any of its settings.
+    """
+
+    value: int
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
 class SettingDefinition:
     """Definition of one setting.
 
     `default`: as text, None = unset. `synonyms`: for a topic's setting, the broker settings that determine its default, in order of precedence.
     `read_only`: changed only in the configuration file. `acts`: implemented here. `unneeded`: its purpose is fulfilled without it, `doc` says why.
-    Other settings are accepted, stored and described, and log a warning. `refused`: error message for the value true, if that is not possible here.
+    Other settings are accepted, stored and described, and log a warning. `internal`: described only where it is set.
     """
 
     name: str
@@ -113,7 +124,8 @@ class SettingDefinition:
     synonyms: tuple[str, ...] = ()
     acts: bool = False
     unneeded: bool = False
-    refused: str = ""
+    ceiling: Ceiling | None = None
+    internal: bool = False
 
     @property
     def sensitive(self) -> bool:
@@ -159,12 +171,6 @@ def parse(definition: SettingDefinition, text: str) -> SettingValue:
     if problem:
         raise _invalid(definition, text, problem)
     return value
-
-
-def check_possible(definition: SettingDefinition, value: SettingValue) -> None:
-    """Raise KafkaError(INVALID_CONFIG) for a value that is valid in Kafka, but impossible here."""
-    if value is True and definition.refused:
-        raise KafkaError(ErrorCode.INVALID_CONFIG, definition.refused)
 
 
 def format_value(value: SettingValue) -> str | None:

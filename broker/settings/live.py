@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from broker.config import NodeConfig
-from broker.errors import KafkaError
 from broker.settings import StaticSettings, broker_settings
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
-from broker.settings.definition import SettingValue, parse
+from broker.settings.definition import SettingValue
+from broker.settings.kept import stored_value
 
 ALL_BROKERS = -1
 
@@ -73,7 +73,5 @@ def _typed(name: str, text: str) -> dict[str, SettingValue]:
     definition = BROKER_SETTINGS.get(name)
     if definition is None or definition.read_only:
         return {}
-    try:
-        return {name: parse(definition, text)}
-    except KafkaError:
-        return {}
+    value, _ = stored_value(definition, text)
+    return {} if value is None else {name: value}

@@ -1,20 +1,22 @@
-"""Definitions of the topic settings of Kafka 4, with the broker settings that determine their defaults.
+"""Definitions of the topic settings of Kafka 4.4, with the broker settings that determine their defaults.
 
 Names, types, defaults and limits are Kafka's, except where `doc` says otherwise.
 """
 
 from __future__ import annotations
 
-from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
+from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
 
 MAX_MESSAGE_BYTES_LIMIT = 16 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""
 
-NEVER_UNCLEAN = (
-    "unclean.leader.election.enable cannot be true: a leader that lacks acknowledged records is never elected. "
-    "If a majority is lost for good, continue with chronik-server admin force-membership."
+ONE_ENTRY = Ceiling(MAX_MESSAGE_BYTES_LIMIT, "acts as 16 MiB: larger record batches are refused")
+NEVER_UNCLEAN = Ceiling(
+    False,
+    "has no effect: a leader that lacks acknowledged records is never elected. "
+    "If a majority is lost for good, continue with chronik-server admin force-membership",
 )
-NO_TIERS = "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage."
+_NO_TIERS = Ceiling(False, "has no effect: records stay on the disks of the nodes for their whole retention")
 _FSYNCED = "Not needed: every acknowledged record is fsynced."
 _WITH_TIERS = "Not needed without tiered storage, as in Kafka."
 
@@ -34,9 +36,9 @@ def _topic(
     synonyms: tuple[str, ...] = (),
     acts: bool = False,
     unneeded: bool = False,
-    refused: str = "",
+    ceiling: Ceiling | None = None,
 ) -> SettingDefinition:
-    return SettingDefinition(name, kind, default, doc, valid, False, synonyms, acts, unneeded, refused)
+    return SettingDefinition(name, kind, default, doc, valid, False, synonyms, acts, unneeded, ceiling)
 
 
 _DEFINITIONS = (
@@ -94,6 +96,7 @@ _DEFINITIONS = (
         ("log.cleaner.delete.retention.ms",),
         acts=True,
     ),
+    _topic("errors.deadletterqueue.group.enable", _T.BOOLEAN, "false", "Not needed without share groups.", unneeded=True),
     _topic(
         "file.delete.delay.ms",
         _T.LONG,
@@ -138,6 +141,7 @@ _DEFINITIONS = (
         ("log.index.interval.bytes",),
         unneeded=True,
     ),
+    SettingDefinition("internal.segment.bytes", _T.INT, None, "In Kafka, a segment size for its own tests.", internal=True),
     _topic(
         "leader.replication.throttled.replicas",
         _T.LIST,
@@ -177,11 +181,13 @@ _DEFINITIONS = (
         "max.message.bytes",
         _T.INT,
         "1048588",
-        "Size limit of a record batch, after compression. At most 16 MiB here.",
-        Range(0, MAX_MESSAGE_BYTES_LIMIT),
+        "Size limit of a record batch, after compression. A value above 16 MiB acts as 16 MiB.",
+        _NOT_NEGATIVE,
         ("message.max.bytes",),
         acts=True,
+        ceiling=ONE_ENTRY,
     ),
+    _topic("max.decompressed.message.bytes", _T.INT, "2147483639", "In Kafka, the size limit of a decompressed record.", Range(1, 2_147_483_639)),
     _topic(
         "message.timestamp.after.max.ms",
         _T.LONG,
@@ -245,15 +251,17 @@ _DEFINITIONS = (
         ("log.preallocate",),
         unneeded=True,
     ),
+    _topic("remote.copy.lag.bytes", _T.LONG, "-1", _WITH_TIERS, Range(-1), unneeded=True),
+    _topic("remote.copy.lag.ms", _T.LONG, "0", _WITH_TIERS, Range(-1), unneeded=True),
     _topic("remote.log.copy.disable", _T.BOOLEAN, "false", _WITH_TIERS, unneeded=True),
     _topic("remote.log.delete.on.disable", _T.BOOLEAN, "false", _WITH_TIERS, unneeded=True),
-    _topic("remote.storage.enable", _T.BOOLEAN, "false", "Tiered storage. It is not implemented, so true is refused.", refused=NO_TIERS),
+    _topic("remote.storage.enable", _T.BOOLEAN, "false", "Tiered storage. True has no effect: all records stay on the nodes.", ceiling=_NO_TIERS),
     _topic(
         "retention.bytes",
         _T.LONG,
         "-1",
-        "Size of a partition above which its oldest segments are deleted; -1 = unlimited.",
-        Range(-1),
+        "Size of a partition above which its oldest segments are deleted; negative = unlimited.",
+        None,
         ("log.retention.bytes",),
         acts=True,
     ),
@@ -306,10 +314,10 @@ _DEFINITIONS = (
         "unclean.leader.election.enable",
         _T.BOOLEAN,
         "false",
-        "True is refused: a leader that lacks acknowledged records is never elected.",
+        "True has no effect: a leader that lacks acknowledged records is never elected.",
         None,
         ("unclean.leader.election.enable",),
-        refused=NEVER_UNCLEAN,
+        ceiling=NEVER_UNCLEAN,
     ),
 )
 

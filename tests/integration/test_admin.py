@@ -121,13 +121,8 @@ def test_every_setting_of_a_topic_can_be_changed(admin: AdminClient) -> None:
         value = values.get(name) or ("true" if definition.type is SettingType.BOOLEAN else "7" if "level" in name else "2000000")
         resource = ConfigResource(ResourceType.TOPIC, topic)
         resource.add_incremental_config(ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET))
-        if definition.refused:
-            with pytest.raises(KafkaException) as refusal:
-                admin.incremental_alter_configs([resource])[resource].result(30)
-            assert definition.refused in str(refusal.value)
-        else:
-            admin.incremental_alter_configs([resource])[resource].result(30)
-            assert settings_of(admin, ResourceType.TOPIC, topic)[name].value == value, name
+        admin.incremental_alter_configs([resource])[resource].result(30)
+        assert settings_of(admin, ResourceType.TOPIC, topic)[name].value == value, name
 
 
 def test_the_compression_level_of_a_topic_acts(cluster: ProcessCluster, admin: AdminClient) -> None:

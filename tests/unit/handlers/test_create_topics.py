@@ -47,7 +47,7 @@ async def test_settings_of_many_topics_are_collected_once(world: World, monkeypa
     configs = [CreatableTopicConfig(name="retention.ms", value="1000")]
     topics = [CreatableTopic(name=f"t{number}", num_partitions=1, replication_factor=1, configs=configs) for number in range(20)]
     response = await world.client().acall(CreateTopicsRequest(topics=topics), CreateTopicsResponse, 7)
-    assert described == [len(TOPIC_SETTINGS), *[1] * 20]
+    assert described == [sum(not one.internal for one in TOPIC_SETTINGS.values()), *[1] * 20]
     assert all({one.name: one.value for one in topic.configs}["retention.ms"] == "1000" for topic in response.topics)
 
 

@@ -70,7 +70,7 @@ def test_unknown_settings_are_sensitive(world: World) -> None:
 def test_no_keys_return_all_settings(world: World, keys: list[str] | None) -> None:
     resources = [DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys) for kind, name in ((2, "events"), (4, "1"))]
     response = world.client().call(DescribeConfigsRequest(resources=resources), DescribeConfigsResponse, 4)
-    assert [len(one.configs) for one in response.results] == [len(TOPIC_SETTINGS), len(BROKER_SETTINGS)]
+    assert [len(one.configs) for one in response.results] == [sum(not one.internal for one in TOPIC_SETTINGS.values()), len(BROKER_SETTINGS)]
 
 
 def test_sensitive_values_are_not_returned(world: World) -> None:

@@ -171,6 +171,19 @@ class TestSettingsWithOperations:
         assert self.run(replica, ("segment.ms", "7", 0), replace=True) == 0
         assert self.configs(replica) == {"segment.ms": "7"}
 
+    def test_values_of_an_earlier_release_do_not_prevent_other_changes(self, replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+        with monkeypatch.context() as earlier:
+            earlier.setattr("broker.settings.parse", lambda definition, text: text)
+            assert self.run(replica, ("compression.gzip.level", "0", 0)) == 0
+            assert self.run(replica, ("log.retention.ms", "0", 0), kind=4, name="1") == 0
+        assert self.run(replica, ("retention.ms", "5", 0)) == 0
+        assert self.configs(replica) == {"compression.gzip.level": "0", "retention.ms": "5"}
+        assert self.run(replica, ("max.connections", "5", 0), kind=4, name="1") == 0
+
+    def test_a_broker_stores_no_batch_limit_that_older_nodes_cannot_parse(self, replica: Replica) -> None:
+        assert self.run(replica, ("message.max.bytes", "50000000", 0), kind=4, name="1") == 0
+        assert replica.machine.image.broker_configs == {1: {"message.max.bytes": "16777216"}}
+
     def test_brokers(self, replica: Replica) -> None:
         assert self.run(replica, ("num.partitions", "5", 0), kind=4, name="") == ErrorCode.INVALID_REQUEST  # only the file changes it
         assert self.run(replica, ("max.connections", "5", 0), kind=4, name="77") == ErrorCode.BROKER_ID_NOT_REGISTERED

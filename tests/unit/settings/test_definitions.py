@@ -56,7 +56,6 @@ def test_topic_settings_agree_with_their_broker_settings():
         ("retention.ms", "1_000", "Invalid value 1_000 for configuration retention.ms: Not a number of type LONG"),
         ("retention.ms", "9223372036854775808", "Invalid value 9223372036854775808 for configuration retention.ms: Not a number of type LONG"),
         ("max.message.bytes", "2147483648", "Invalid value 2147483648 for configuration max.message.bytes: Not a number of type INT"),
-        ("max.message.bytes", "16777217", "Invalid value 16777217 for configuration max.message.bytes: Value must be no more than 16777216"),
         ("min.insync.replicas", "0", "Invalid value 0 for configuration min.insync.replicas: Value must be at least 1"),
         ("min.cleanable.dirty.ratio", "nan", "Invalid value nan for configuration min.cleanable.dirty.ratio: Not a number of type DOUBLE"),
         ("cleanup.policy", "delete,never", "Invalid value delete,never for configuration cleanup.policy: String must be one of: compact, delete"),
@@ -92,22 +91,11 @@ def test_zero_is_refused_for_max_connections_and_retention():
     assert validate_broker_config("log.retention.ms", "-1") == -1
 
 
-def test_tiered_storage_is_refused():
-    assert validate_topic_configs({"remote.storage.enable": "false"})
-    with pytest.raises(KafkaError, match="Tiered Storage functionality is disabled in the broker"):
-        validate_topic_configs({"remote.storage.enable": "true"})
-
-
-def test_an_unclean_election_is_refused_with_the_way_out():
-    assert validate_topic_configs({"unclean.leader.election.enable": "false"})
-    for validate in (validate_topic_config, validate_broker_config):
-        with pytest.raises(KafkaError, match=r"never elected.* force-membership"):
-            validate("unclean.leader.election.enable", "true")
-
-
 def test_every_topic_setting_acts_or_says_why_not():
     for definition in TOPIC_SETTINGS.values():
-        assert definition.acts or definition.refused or (definition.unneeded and definition.doc.startswith("Not needed")), definition.name
+        assert definition.acts or definition.ceiling or definition.doc.startswith("Not needed" if definition.unneeded else "In Kafka"), (
+            definition.name
+        )
 
 
 @pytest.mark.parametrize(("text", "valid"), [("*", True), ("0:1, 12:3", True), ("", True), ("0:1,*", False), ("0", False), ("a:b", False)])
