@@ -1,7 +1,7 @@
-"""Authorizes changes: local programs may make them, and clients with the token `admin.token`.
+"""Decides who may change the cluster, and read what names its users: clients with `admin.token` or with the local token.
 
-A browser can be made to send requests to its own machine, and a proxy forwards those of others. Neither counts as a local program. Only the pages of
-this interface do, when the browser has loaded them from its own machine: their Origin is the address that the request goes to.
+On an open cluster without a token, local programs may, too. Web pages from elsewhere and proxies that name their client do not count as local. But a
+proxy need not do that, so a secured node gives nothing for an address.
 """
 
 from __future__ import annotations
@@ -9,11 +9,14 @@ from __future__ import annotations
 import hmac
 import ipaddress
 from base64 import urlsafe_b64decode
+from collections.abc import Awaitable, Callable
 
 from fastapi import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from admin_api.answers import error
+from admin_api.local_token import PROOF, LocalToken
+from admin_api.server import SOCKET_CLIENT
 from broker.config import AdminConfig
 from broker.node.refused import Refused
 
@@ -21,7 +24,10 @@ TOKEN_PROTOCOL = "chronik.token."
 """Begins a WebSocket subprotocol with the token in base64url, without padding."""
 READING = ("GET", "HEAD", "OPTIONS")
 PRIVATE = "/admin/users"
-"""Everybody may read the rest."""
+LOGS = ("/admin/log", "/admin/diagnostics")
+"""They name users, so they are private on a secured node. Everybody may read the rest."""
+REPAIRS = ("/admin/log", "/admin/verify", "/admin/diagnostics", "/admin/profile/", "/admin/snapshot", "/admin/compact", "/restart")
+"""Beginnings of paths that change nothing in the cluster, and are needed when a node does not become ready."""
 _FORWARDED = ("forwarded", "x-forwarded-for", "x-real-ip", "via")
 
 
@@ -55,17 +61,28 @@ def is_local(request: Request) -> bool:
     return _is_loopback(request.client.host) and _is_loopback(request.url.hostname or "")
 
 
-def check(request: Request, config: AdminConfig) -> None:
-    """Raise Refused if the request may not change anything."""
-    if not config.authentication or is_local(request):
+def check(request: Request, config: AdminConfig, secured: bool | None, local: LocalToken | None) -> None:
+    """Raise Refused if the request may not change anything. `secured`: see `ClusterView.secured`."""
+    if not config.authentication or request.client == SOCKET_CLIENT:
         return
     given = _token(request)
+    if config.token and hmac.compare_digest(given, config.token.encode()):
+        return
+    if local is not None and local.accepts(given, request.client, request.scope.get("server")):
+        return
+    here = "run kraft-ctl on its machine, as its user or root" + (f" (curl: -H @{local.path})" if local is not None else "")
+    if is_local(request):
+        if config.trust_loopback:
+            return
+        if not config.token and not secured:
+            if secured is None and not request.scope["path"].startswith(REPAIRS):
+                raise Refused("no_leader", "this node is not ready, and cannot tell whether its cluster needs a token", f"see /health, or {here}")
+            return
     if not config.token:
-        reason = "changes from other machines need a token, and this node has none"
-        raise Refused("unauthorized", reason, "set admin.token in chronik.toml, or send the request from this machine")
-    if not hmac.compare_digest(given, config.token.encode()):
-        reason = "the token is wrong" if given else "changes from other machines need a token"
-        raise Refused("unauthorized", reason, "send the header Authorization: Bearer TOKEN, with admin.token of this node")
+        reason = "on a cluster with logins, ACLs or client certificates this needs" if secured else "changes from other machines need"
+        raise Refused("unauthorized", f"{reason} a token, and this node has none", f"set admin.token in chronik.toml, or {here}")
+    reason = "the token is wrong" if given and not given.startswith(PROOF) else "this needs a token"
+    raise Refused("unauthorized", reason, f"send admin.token of this node (--token, or the header Authorization: Bearer TOKEN), or {here}")
 
 
 def _token(request: Request) -> bytes:
@@ -86,21 +103,32 @@ def _token(request: Request) -> bytes:
 class Guard:
     """ASGI middleware: checks access before the body of a request is read."""
 
-    def __init__(self, app: ASGIApp, config: AdminConfig) -> None:
+    def __init__(self, app: ASGIApp, config: AdminConfig, secured: Callable[[], Awaitable[bool | None]], local: LocalToken | None = None) -> None:
         self._app = app
         self._config = config
+        self._secured = secured
+        self._local = local
+
+    async def _is_public(self, scope: Scope) -> bool:
+        path = scope["path"]
+        if scope["method"] not in READING or path.startswith(PRIVATE):
+            return False
+        if path.rstrip() in LOGS:  # a route also matches with a line end behind it
+            return not self._config.token and await self._secured() is False
+        return True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or (scope["method"] in READING and not scope["path"].startswith(PRIVATE)):
+        if scope["type"] != "http" or await self._is_public(scope):
             await self._app(scope, receive, send)
             return
         request = Request(scope)
         try:
-            check(request, self._config)
+            check(request, self._config, await self._secured(), self._local)
             if not self._config.authentication and _is_foreign_form(request):
                 raise Refused("unauthorized", "forms of other web pages may not change the cluster", "send Content-Type: application/json")
         except Refused as refused:
-            response = error(401, refused.code, str(refused), refused.hint, {"WWW-Authenticate": "Bearer", "Connection": "close"})
+            challenge = {"WWW-Authenticate": "Bearer", "Connection": "close", **(self._local.headers if self._local is not None else {})}
+            response = error(401 if refused.code == "unauthorized" else 503, refused.code, str(refused), refused.hint, challenge)
             await response(scope, receive, send)
             return
         # `curl -d` calls every body a form. Real forms come from web pages, and were refused above by their Origin.

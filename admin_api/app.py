@@ -19,6 +19,7 @@ from admin_api.answers import answer, error, lines
 from admin_api.changes import change_routes, state_routes
 from admin_api.diagnostics import diagnostic_routes
 from admin_api.live import page_routes
+from admin_api.local_token import LocalToken
 from admin_api.metrics import CONTENT_TYPE, MetricsText
 from admin_api.tasks import task_routes
 from admin_api.topics import topic_routes
@@ -34,7 +35,12 @@ STATUS = {"not_found": 404, "invalid_request": 400, "no_leader": 503, "timeout":
 
 
 def create_app(
-    view: ClusterView, operations: ClusterOperations, tasks: ClusterTasks, diagnostics: ClusterDiagnostics, config: AdminConfig
+    view: ClusterView,
+    operations: ClusterOperations,
+    tasks: ClusterTasks,
+    diagnostics: ClusterDiagnostics,
+    config: AdminConfig,
+    local: LocalToken | None = None,
 ) -> FastAPI:
     """Create the application of one node."""
     app = FastAPI(title="Chronik admin", version=VERSION, docs_url=None, redoc_url=None, redirect_slashes=False)
@@ -50,7 +56,11 @@ def create_app(
     app.include_router(page_routes())
     _add_index(app)
     _add_errors(app)
-    app.add_middleware(Guard, config=config)
+
+    async def secured() -> bool | None:
+        return view.secured()
+
+    app.add_middleware(Guard, config=config, secured=secured, local=local)
     return app
 
 

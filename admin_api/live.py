@@ -24,6 +24,7 @@ from fastapi import APIRouter, Request, Response
 import chronik
 from admin_api.access import check
 from admin_api.answers import error
+from admin_api.local_token import LocalToken
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
 from broker.node.refused import Refused
@@ -38,7 +39,8 @@ _ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 class LiveFeed:
     """Loop thread only."""
 
-    def __init__(self, view: ClusterView, config: AdminConfig) -> None:
+    def __init__(self, view: ClusterView, config: AdminConfig, local: LocalToken | None = None) -> None:
+        self._local = local
         self._view = view
         self._config = config
         self._process: subprocess.Popen[bytes] | None = None
@@ -52,7 +54,7 @@ class LiveFeed:
         try:
             if scope["path"] != PATH:
                 raise Refused("not_found", f"there is no WebSocket at {scope['path']}", f"use {PATH}")
-            check(Request(dict(scope)), self._config)
+            check(Request(dict(scope)), self._config, self._view.secured(), self._local)
             protocol = self._view.node_info()["security_protocol"]
             if protocol.endswith("SSL") and self._config.live_tls is None:
                 reason = "Kafka clients need TLS here, and the live feed is not configured for it"

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
+
+from admin_api.local_token import LocalToken
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,6 +27,10 @@ if TYPE_CHECKING:
     from admin_api.view import ClusterDiagnostics, ClusterOperations, ClusterTasks, ClusterView
     from broker.config import AdminConfig
 
+log = logging.getLogger("chronik_server")
+
+SOCKET_CLIENT = ("unix", 0)
+"""The address of clients on the Unix socket. Only the node's user can open it."""
 CONNECTIONS_MAX = 64
 """Further connections are closed at once. Health probes, Prometheus and the command line need a few."""
 HEAD_BYTES_MAX = 16 * 1024
@@ -90,7 +97,7 @@ def _connection_type(live: LiveFeed | None) -> type[asyncio.Protocol]:
             super().connection_made(transport)
             if transport.get_extra_info("socket").family == socket.AF_UNIX:
                 # Never refused: otherwise clients of the port could make the supervisor kill this worker.
-                self.client, self.app = ("127.0.0.1", 0), GZipMiddleware(self.config.loaded_app, compresslevel=1)
+                self.client, self.app = SOCKET_CLIENT, GZipMiddleware(self.config.loaded_app, compresslevel=1)
             elif len(self.connections) > CONNECTIONS_MAX:
                 transport.abort()
                 return
@@ -168,17 +175,31 @@ def _build(
 
 
 async def serve(
-    view: ClusterView, operations: ClusterOperations, tasks: ClusterTasks, diagnostics: ClusterDiagnostics, config: AdminConfig
+    view: ClusterView,
+    operations: ClusterOperations,
+    tasks: ClusterTasks,
+    diagnostics: ClusterDiagnostics,
+    config: AdminConfig,
+    directory: Path | None = None,
 ) -> Handle:
-    """Start the admin interface of a node. See `serve_app`."""
+    """Start the admin interface of a node. `directory`: where its local token is kept. See `serve_app`."""
+    token = LocalToken(directory) if directory is not None else None
 
     def create() -> tuple[ASGIApp, LiveFeed]:
         from admin_api.app import create_app
         from admin_api.live import LiveFeed
 
-        return create_app(view, operations, tasks, diagnostics, config), LiveFeed(view, config)
+        return create_app(view, operations, tasks, diagnostics, config, token), LiveFeed(view, config, token)
 
-    return await serve_app(create, config.host, config.port, local=config.socket, busy=view.is_electing)
+    return await serve_app(create, config.host, config.port, local=config.socket, busy=view.is_electing, token=token)
+
+
+async def _save(token: LocalToken) -> None:
+    """A node with a full disk must start all the same."""
+    try:
+        await asyncio.to_thread(token.save)
+    except OSError as error:
+        log.warning("%s cannot be written: %s; until the next start, kraft-ctl may need --token on this machine, too", token.path, error.strerror)
 
 
 async def _postpone(listeners: list[socket.socket], busy: Callable[[], bool]) -> None:
@@ -199,6 +220,7 @@ async def serve_app(
     flag: str = "--admin-port",
     local: Path | None = None,
     busy: Callable[[], bool] = bool,
+    token: LocalToken | None = None,
 ) -> Handle:
     """Start a server; returns when it accepts requests. Raises OSError, with a text for the user when the port is in use; `flag` sets the port.
 
@@ -211,6 +233,8 @@ async def serve_app(
             from admin_api.local import listen
 
             listeners.append(listen(local))
+        if token is not None:
+            await _save(token)
         await _postpone(listeners, busy)
         started, stopping = asyncio.Event(), asyncio.Event()
         server, live = await asyncio.to_thread(_build, create, started, stopping)

@@ -131,6 +131,9 @@ class ClusterView(Protocol):
     def is_electing(self) -> bool:
         """Whether many groups wait for an election."""
 
+    def secured(self) -> bool | None:
+        """Whether Kafka clients need a login, a certificate or ACLs. None: unknown, because the metadata of this node may be out of date."""
+
     def node_info(self) -> Json:
         """Id, version, uptime, paths, disk, roles, resource use of this node."""
 

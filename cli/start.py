@@ -11,6 +11,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -19,7 +20,7 @@ from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import running
-from cli import allocator, collector, logs
+from cli import allocator, collector, file_modes, logs
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.parent import signal_when_parent_ends
@@ -53,6 +54,7 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
         sys.setswitchinterval(SWITCH_SECONDS)
         follows = _follow_parent()
         config = node_config(settings)
+        file_modes.restrict_new_files()
         if has_workers(settings, config):
             from cli import workers  # slow to import
 
@@ -60,6 +62,8 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
         allocator.tune(os.environ, _budget_bytes(config))
         prepare_directory(config)
         check_ports(config)
+        for warning in file_modes.restrict_existing_files(config):
+            log.warning("%s", warning)
         for tls in filter(None, (config.kafka_tls, config.network.tls)):
             from broker.network.tls import Certificates
 
@@ -160,7 +164,8 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
 
     from admin_api.server import serve
 
-    task = asyncio.ensure_future(run_node(config, ready, serve, lambda budget: allocator.keep_within_budget(os.environ, budget, loop.call_later)))
+    admin = partial(serve, directory=config.data_dir)
+    task = asyncio.ensure_future(run_node(config, ready, admin, lambda budget: allocator.keep_within_budget(os.environ, budget, loop.call_later)))
 
     def stop(name: str) -> None:
         nonlocal stopping

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import chronik
 from admin_api.local import MessageLimits, socket_path, sockets_in
+from admin_api.local_token import LocalToken
 from broker.config import MIB, WORKER_STRIDE, NodeConfig
 from broker.io.machine import BUDGET_SHARE, cores, memory_bytes
 from cli.config import ConfigError, Settings, cluster_enabled, node_config, split_address
@@ -257,7 +258,9 @@ async def _supervise(settings: Settings, planned: list[WorkerPlan], chosen: Opti
     from supervisor.api import create_app
 
     check_port(host, port, "CLUSTER_API_PORT")
-    api = await serve_app(lambda: (create_app(supervisor, node_config(settings).admin), None), host, port, "CLUSTER_API_PORT")
+    config = node_config(settings)
+    token = LocalToken(run_directory(config.data_dir))
+    api = await serve_app(lambda: (create_app(supervisor, config.admin, token), None), host, port, "CLUSTER_API_PORT", token=token)
     try:
         return await supervisor.run(on_ready)
     finally:

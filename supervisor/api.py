@@ -14,11 +14,13 @@ from starlette.types import ASGIApp
 from admin_api.access import Guard
 from admin_api.answers import answer, error, lines
 from admin_api.local import shared
+from admin_api.local_token import LocalToken
 from admin_api.metrics import CONTENT_TYPE, text_lines
 from broker.config import AdminConfig
 from supervisor.cluster import ChangeError
 from supervisor.stats import families, stats
 from supervisor.supervisor import Supervisor
+from supervisor.worker import REPORT
 
 FRESH_S = 1.0
 """/stats waits so long for new reports. Then it shows the last ones."""
@@ -28,7 +30,25 @@ class Scale(BaseModel):
     workers: Annotated[int, Field(ge=1, le=256)]
 
 
-def create_app(supervisor: Supervisor, config: AdminConfig) -> ASGIApp:
+class _Security:
+    """Asks the workers whether the cluster is secured; that can change at any time."""
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self._was_secured = False
+
+    async def ask(self) -> bool | None:
+        """As `ClusterView.secured`. While no worker knows, a cluster that was secured stays so."""
+        seconds = self._supervisor.options.limits.answer_s
+        answers = await asyncio.gather(*(worker.channel.probe(REPORT, seconds) for worker in self._supervisor.workers if worker.listens))
+        known = {one.json().get("secured") for one in answers} - {None}
+        if not known:
+            return self._was_secured or None
+        self._was_secured = True in known
+        return self._was_secured
+
+
+def create_app(supervisor: Supervisor, config: AdminConfig, local: LocalToken | None = None) -> ASGIApp:
     app = FastAPI(title="Chronik supervisor", docs_url=None, redoc_url=None, redirect_slashes=False)
 
     @shared
@@ -82,7 +102,7 @@ def create_app(supervisor: Supervisor, config: AdminConfig) -> ASGIApp:
     async def refused(_: Request, reason: ChangeError) -> Response:
         return error(409, reason.code, str(reason), "see /stats and docs/workers.md")
 
-    app.add_middleware(Guard, config=config)
+    app.add_middleware(Guard, config=config, secured=shared(_Security(supervisor).ask), local=local)
     return app
 
 

@@ -38,17 +38,19 @@ async def collect(config: NodeConfig, state: TaskState) -> str:
     """Save the state of all nodes as ARCHIVE in the data directory."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(config.admin_host, config.admin_host)
     path, unfinished = config.data_dir / ARCHIVE, config.data_dir / f"{ARCHIVE}.new"
-    result = await _run(state, "collect-diagnostics", "--admin", f"{host}:{config.admin_port}", "--output", str(unfinished))
+    result = await _run(state, "collect-diagnostics", "--admin", f"{host}:{config.admin_port}", "--output", str(unfinished), token=config.admin.token)
     await asyncio.to_thread(unfinished.replace, path)
     state.done = state.total = result["nodes"]
     return f"{len(result['findings'])} findings; download /admin/diagnostics from node {config.node_id}"
 
 
-async def _run(state: TaskState, *arguments: str) -> Any:
+async def _run(state: TaskState, *arguments: str, token: str = "") -> Any:
     """Run a command, copy its progress to `state`, and return its result. Raises Refused if it has none."""
     *python, server = chronik.program()
     command = (*python, str(Path(server).with_name("ctl.py")), *arguments, "--format", "json")
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CHRONIKCTL_")} | {"CHRONIKCTL_CONFIG": os.devnull}
+    if token:
+        environment["CHRONIKCTL_TOKEN"] = token
     process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
     try:
         if process.stdout is None or process.stderr is None:

@@ -14,6 +14,7 @@ from broker.metadata.acl_operations import acls_are_enforced
 from broker.metrics import Family
 from broker.node import kafka_exporter
 from broker.node.base import NodeBase
+from broker.node.exposure import open_ports, restricts_clients
 from broker.node.health import Health
 from broker.node.metrics import families
 from broker.node.neighbours import Received
@@ -171,6 +172,12 @@ class NodeView:
         member = self._progress.member
         return member is not None and not member.driver.stopped and member.driver.elections.busy
 
+    def secured(self) -> bool | None:
+        base = self._base
+        if restricts_clients(base.config, base.settings, base.image()):
+            return True
+        return False if self._progress.stage == "ready" else None
+
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member
         usage = resource.getrusage(resource.RUSAGE_SELF)
@@ -197,6 +204,7 @@ class NodeView:
             },
             "security_protocol": security_protocol(config, base.settings),
             "acls": acls_are_enforced(base.image()),
+            "security_warnings": open_ports(config, base.settings, base.image()),
             "paths": {"data": str(config.data_dir), "wal": str(config.storage.wal_dir), "snapshots": str(config.storage.snapshot_dir)},
             "disk": {"total_bytes": disk.total_bytes, "free_bytes": disk.free_bytes, "full": base.store.disk_full},
             "machine": _machine(),
@@ -215,6 +223,7 @@ class NodeView:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
             "ready": self.ready()[0] == 200,
+            "secured": self.secured(),
             "incarnation": self._base.incarnation,
             "requests": sum(api.requests for api in apis),
             "cpu_seconds": round(usage.ru_utime + usage.ru_stime, 4),

@@ -72,7 +72,8 @@ class ScramExchange:
 
     def _last(self, text: str) -> str:
         found = _LAST.match(text)
-        if found is None or found["nonce"] != self._nonce or found["head"] != b64encode(self._head.encode()).decode():
+        repeated = self._nonce.removesuffix(self._own_nonce) + self._nonce  # older librdkafka, as in Debian's kcat, sends its own part twice
+        if found is None or found["nonce"] not in (self._nonce, repeated) or found["head"] != b64encode(self._head.encode()).decode():
             raise LoginError("the last message is not valid")
         messages = f"{self._so_far},{found['unproved']}".encode()
         try:

@@ -6,9 +6,11 @@ import json
 import socket
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
+from admin_api import local_token
 from cli.ctl.exits import CommandError, Exit, usage
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
@@ -39,7 +41,7 @@ class Look(NamedTuple):
 
 
 class Admin:
-    """`addresses`: host:port,host:port. `token`: needed for changes from other machines."""
+    """`addresses`: host:port,host:port. `token`: needed for changes, unless the local token of the node can be read."""
 
     def __init__(self, addresses: str, timeout_s: float, token: str | None = None) -> None:
         self._nodes = [_parse(item.strip()) for item in addresses.split(",") if item.strip()]
@@ -113,20 +115,25 @@ class Admin:
             why = f"{host}:{port} gave no valid response: {error or type(error).__name__}"
             raise CommandError(Exit.UNREACHABLE, f"{why}. The change may have been made") from error
 
-    def _exchange(self, node: tuple[str, int], timeout_s: float, path: str, body: Mapping[str, Any] | None = None) -> Reply:
-        headers = {"Accept": "application/json"} | ({"Authorization": f"Bearer {self._token}"} if self._token else {})
+    def _exchange(self, node: tuple[str, int], timeout_s: float, path: str, body: Mapping[str, Any] | None = None, token_file: str = "") -> Reply:
+        """A refusal that names the file of a local token has changed nothing. Then the request is sent once more, with the proof."""
         connection = HTTPConnection(*node, timeout=timeout_s)
         try:
             connection.connect()
         except OSError as error:
             raise NotConnectedError(error.strerror or str(error)) from error
         try:
+            token = (token_file and local_token.proof_for(connection.sock, token_file)) or self._token
+            headers = {"Accept": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
             if body is None:
                 connection.request("GET", path, headers=headers)
             else:
-                connection.request("POST", path, json.dumps(body), headers | {"Content-Type": "application/json"})
+                with suppress(BrokenPipeError, ConnectionResetError):  # a node refuses without reading the body
+                    connection.request("POST", path, json.dumps(body), headers | {"Content-Type": "application/json"})
             response = connection.getresponse()
             data = response.read()
+            if not token_file and response.status in (401, 503) and (named := response.getheader(local_token.HEADER)):
+                return self._exchange(node, timeout_s, path, body, named)
             is_json = response.headers.get_content_type() == "application/json"
             return Reply(response.status, json.loads(data) if is_json else data.decode())
         finally:

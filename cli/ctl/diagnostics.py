@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import tarfile
 import time
 from collections.abc import Iterator, Mapping
@@ -57,13 +58,20 @@ def collect_diagnostics(
             progress(done, len(members))
     path = output or Path(time.strftime("chronik-diagnostics-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
     text = "\n".join(findings or ["no problems"]) + "\n"
-    with tarfile.open(path, "w:gz") as archive:
+    with open(path, "wb", opener=_open_private) as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
         for name, content in (("FINDINGS.txt", text), *sorted(files.items())):
             entry = tarfile.TarInfo(f"{path.name.partition('.')[0]}/{name}")
             data = content.encode()
-            entry.size, entry.mtime = len(data), int(time.time())
+            entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             archive.addfile(entry, io.BytesIO(data))
     return Answer({"path": str(path), "files": len(files) + 1, "nodes": len(members), "findings": findings}, [*findings, f"wrote {path}"])
+
+
+def _open_private(path: str, flags: int) -> int:
+    """The logs in an archive name users."""
+    if os.path.isfile(path):
+        os.chmod(path, 0o600)
+    return os.open(path, flags, 0o600)
 
 
 def _ask(admin: Admin, folder: str, routes: tuple[str, ...]) -> Iterator[tuple[str, str]]:
@@ -71,7 +79,7 @@ def _ask(admin: Admin, folder: str, routes: tuple[str, ...]) -> Iterator[tuple[s
     for route in routes:
         name = f"{folder}/{route.removeprefix('/admin/').strip('/').replace('/', '-')}"
         try:
-            data = admin.ask(route).data
+            data = admin.get(route) if route == "/admin/log" else admin.ask(route).data
         except CommandError as error:
             yield f"{name}.error.txt", f"{error}\n"
             if error.code == Exit.UNREACHABLE:
@@ -87,6 +95,8 @@ def _findings(name: str, files: Mapping[str, str]) -> Iterator[str]:
         yield f"{name}: {files[f'{name}/health.error.txt'].strip()}"
         return
     yield from (f"{name}: {reason}" for reason in json.loads(health).get("reasons", ()))
+    if refusal := files.get(f"{name}/log.error.txt"):
+        yield f"{name}: its log is missing in this archive: {refusal.strip()}"
 
 
 def without_secrets(data: Any) -> Any:

@@ -28,6 +28,7 @@ class FakeView:
     def __init__(self):
         self.healthy = True
         self.electing = False
+        self.restricted = False
         self.latency = Histogram((1, 10))
 
     def health(self):
@@ -56,6 +57,9 @@ class FakeView:
 
     def is_electing(self):
         return self.electing
+
+    def secured(self):
+        return self.restricted
 
     def node_info(self):
         raise RuntimeError("secret detail")
@@ -102,6 +106,12 @@ class FakeDiagnostics:
         if name != "a/b":
             raise Refused("not_found", f"there is no consumer group {name}", "see /admin/groups")
         return {"group": name}
+
+    def log(self):
+        return ["login of ann failed"]
+
+    async def archive(self):
+        return b"ann"
 
     def flamegraph(self):
         return b"<svg/>"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from starlette.responses import PlainTextResponse
@@ -26,7 +27,9 @@ async def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     async def app(*arguments):
         await PlainTextResponse(TEXT)(*arguments)
 
-    handle = await server.serve_app(lambda: (Guard(app, AdminConfig()), None), "127.0.0.1", 0, local=found)
+    handle = await server.serve_app(
+        lambda: (Guard(app, AdminConfig(token="secret"), AsyncMock(return_value=True)), None), "127.0.0.1", 0, local=found
+    )
     yield found
     await handle.stop()
 
