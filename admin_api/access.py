@@ -26,7 +26,7 @@ READING = ("GET", "HEAD", "OPTIONS")
 PRIVATE = "/admin/users"
 LOGS = ("/admin/log", "/admin/diagnostics")
 """They name users, so they are private on a secured node. Everybody may read the rest."""
-REPAIRS = ("/admin/log", "/admin/verify", "/admin/diagnostics", "/admin/profile/", "/admin/snapshot", "/admin/compact", "/restart")
+REPAIRS = ("/admin/log-level", "/admin/verify", "/admin/diagnostics", "/admin/profile/", "/admin/snapshot", "/admin/compact", "/restart")
 """Beginnings of paths that change nothing in the cluster, and are needed when a node does not become ready."""
 _FORWARDED = ("forwarded", "x-forwarded-for", "x-real-ip", "via")
 
@@ -114,7 +114,7 @@ class Guard:
         if scope["method"] not in READING or path.startswith(PRIVATE):
             return False
         if path.rstrip() in LOGS:  # a route also matches with a line end behind it
-            return not self._config.token and await self._secured() is False
+            return not self._config.token and not await self._secured()
         return True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from broker.config import NodeConfig
 
-_OWN = re.compile(r"journal|wal|trash|snapshots|quarantine|cleaning|(checkpoint|catalog)_\d+|snapshot_\d+\.snap|diagnostics\.tar\.gz|format(\.copy)?")
+_OWN = re.compile(r"journal|wal|trash|snapshots|quarantine|rewriting|(checkpoint|catalog)_\d+|snapshot_\d+\.snap|diagnostics\.tar\.gz|format.*")
 
 
 def restrict_new_files() -> None:

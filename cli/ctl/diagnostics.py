@@ -79,11 +79,14 @@ def _ask(admin: Admin, folder: str, routes: tuple[str, ...]) -> Iterator[tuple[s
     for route in routes:
         name = f"{folder}/{route.removeprefix('/admin/').strip('/').replace('/', '-')}"
         try:
-            data = admin.get(route) if route == "/admin/log" else admin.ask(route).data
+            status, data = admin.ask(route)
         except CommandError as error:
             yield f"{name}.error.txt", f"{error}\n"
             if error.code == Exit.UNREACHABLE:
                 return
+            continue
+        if status == 401:
+            yield f"{name}.denied.txt", "this needs admin.token of the node; give it with --token\n"
             continue
         yield (f"{name}.txt", data) if isinstance(data, str) else (f"{name}.json", json.dumps(without_secrets(data), indent=1) + "\n")
 
@@ -95,7 +98,7 @@ def _findings(name: str, files: Mapping[str, str]) -> Iterator[str]:
         yield f"{name}: {files[f'{name}/health.error.txt'].strip()}"
         return
     yield from (f"{name}: {reason}" for reason in json.loads(health).get("reasons", ()))
-    if refusal := files.get(f"{name}/log.error.txt"):
+    if refusal := files.get(f"{name}/log.denied.txt"):
         yield f"{name}: its log is missing in this archive: {refusal.strip()}"
 
 

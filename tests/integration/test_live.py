@@ -30,7 +30,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         assert running.surprises() == []
 
 
+def local_token(node: NodeProcess) -> str:
+    return (node.directory / "data" / "admin.header").read_text().split()[-1]
+
+
 def feed(node: NodeProcess, **options: Any) -> ClientConnection:
+    if json.loads(node.get("/admin/node/load")[1])["secured"]:
+        options["additional_headers"] = {"Authorization": f"Bearer {local_token(node)}"}
     return connect(f"ws://127.0.0.1:{node.admin}/live", max_size=None, **options)
 
 

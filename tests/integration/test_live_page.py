@@ -11,6 +11,7 @@ import pytest
 from playwright.sync_api import Error, Page, expect, sync_playwright
 
 from tests.integration.support import make_topic, produce, producer_of
+from tests.integration.test_live import local_token
 from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster
 
@@ -79,6 +80,7 @@ def test_the_page_asks_for_a_login(tmp_path: Path, page: Page) -> None:
         assert kraft_ctl(cluster, "user", "create", "ann", text=PASSWORD).returncode == 0
         for command in (("topic", "create", "orders"), ("produce", "orders")):
             assert kraft_ctl(cluster, *command, "--user", "ann", text="secret\n", CHRONIKCTL_PASSWORD=PASSWORD).returncode == 0
+        page.on("dialog", lambda question: question.accept(local_token(cluster.nodes[1])))
         show_orders(page, cluster)
         for password in ("wrong", PASSWORD):
             page.get_by_label("User").fill("ann")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
+import hashlib
+import hmac
+from base64 import b64decode, b64encode
 from typing import Any
 
 import pytest
@@ -34,6 +36,21 @@ def test_the_example_of_rfc_7677() -> None:
     last = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="
     assert exchange.respond(last) == b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
     assert (exchange.complete, exchange.user) == (True, "user")
+
+
+@pytest.mark.parametrize("nonce", ["mineours", "minemineours", "xmineours", "mineminemineours", "mineoursours", "minemine", "ours"])
+def test_only_the_nonce_and_its_form_in_older_librdkafka_are_accepted(nonce: str) -> None:
+    exchange = ScramExchange(SHA_256, USERS, "ours")
+    unproved = f"c=biws,r={nonce}".encode()
+    messages = b"n=user,r=mine,%s,%s" % (exchange.respond(b"n,,n=user,r=mine"), unproved)
+    key = hmac.digest(hashlib.pbkdf2_hmac("sha256", b"pencil", SALT, 4096), b"Client Key", "sha256")
+    signature = hmac.digest(hashlib.sha256(key).digest(), messages, "sha256")
+    last = b"%s,p=%s" % (unproved, b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True))))
+    if nonce in ("mineours", "minemineours"):
+        assert exchange.respond(last).startswith(b"v=")
+    else:
+        with pytest.raises(LoginError, match="last message"):
+            exchange.respond(last)
 
 
 def test_the_client_makes_the_same_messages() -> None:

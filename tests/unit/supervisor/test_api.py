@@ -9,6 +9,7 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
+from admin_api.local_token import LocalToken
 from admin_api.workers import worker_routes
 from broker.config import AdminConfig
 from supervisor.api import create_app, merge_metrics
@@ -87,3 +88,17 @@ async def test_a_flood_of_readers_does_not_reach_the_sockets_of_workers(stand_in
             for rounds in (1, 2):
                 answers = await asyncio.gather(*(client.get(target) for _ in range(20)))
                 assert {one.status_code for one in answers} == {200} and len(sent) == rounds
+
+
+async def test_changes_need_a_token_as_soon_as_the_cluster_is_secured(stand_ins: StandIns) -> None:
+    token = LocalToken(stand_ins.directory)
+    token.save()
+    async with stand_ins.running(1, Options()) as supervisor:
+        transport = httpx.ASGITransport(create_app(supervisor, AdminConfig(), token))
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+            for secured, status in ((None, 503), (False, 422), (True, 401), (None, 401)):
+                stand_ins.respond("load", ready=True, incarnation=1, secured=secured)
+                assert (await client.post("/scale", json={})).status_code == status
+            assert (await client.post("/restart")).status_code == 401
+            header = {"Authorization": token.path.read_text().partition(": ")[2].strip()}
+            assert (await client.post("/scale", json={"workers": 1}, headers=header)).status_code == 202
