@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
+import sys
+import threading
 import tomllib
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -122,6 +126,27 @@ class TestImage:
         project = tomllib.loads((ROOT / "pyproject.toml").read_text())
         entry = re.search(r'^ENTRYPOINT \["(.+)"\]$', DOCKERFILE, re.MULTILINE)
         assert entry is not None and entry[1] in project["project"]["scripts"]
+
+    @pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
+    def test_the_health_check_uses_no_proxy(self, status: int, code: int) -> None:
+        asked = []
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                asked.append(self.path)  # a proxy is asked for the whole URL
+                self.send_response(status)
+                self.end_headers()
+
+        _, *arguments = json.loads(re.findall(r"^  CMD (.+)$", DOCKERFILE, re.MULTILINE)[0])
+        with HTTPServer(("127.0.0.1", 0), Handler) as server:
+            threading.Thread(target=server.handle_request, daemon=True).start()
+            variables = {"CHRONIK_ADMIN_PORT": str(server.server_port), "http_proxy": f"http://127.0.0.1:{server.server_port}"}
+            done = subprocess.run([sys.executable, *arguments], env=variables, capture_output=True, check=False)
+        assert (done.returncode, asked) == (code, ["/health/ready"])
+
+
+def test_systemd_keeps_the_node_when_one_process_runs_out_of_memory() -> None:
+    assert "OOMPolicy=continue" in (ROOT / "deploy" / "chronik.service").read_text().splitlines()
 
 
 def test_systemd_waits_until_the_node_is_ready() -> None:
