@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
 _HOST_CHARS_MAX = 255
 
 
@@ -20,6 +23,43 @@ def split_address(text: str) -> tuple[str, int]:
     if not _resolvable(host) or (":" in host and not bracketed) or not (port.isascii() and port.isdigit() and int(port[:6]) <= 65_535):
         raise ValueError(f"'{text[:_HOST_CHARS_MAX]}' is not an address; write host:port, as in 'node1:9093'")
     return host, int(port)
+
+
+def join_address(host: str, port: int) -> str:
+    """The reverse of `split_address`."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def host_of(address: str) -> str:
+    """The host of "host:port" or "[v6]:port", unchecked."""
+    return address.rpartition(":")[0].strip("[]")
+
+
+@lru_cache(1_024)
+def ip_of(host: str) -> IPv4Address | IPv6Address | None:
+    """None for a name. Brackets and zone are dropped, and an IPv4-mapped address is IPv4."""
+    try:
+        found = ip_address(host.strip("[]").partition("%")[0])
+    except ValueError:
+        return None
+    return (found.ipv4_mapped or found) if isinstance(found, IPv6Address) else found
+
+
+@lru_cache(16_384)
+def canonical_host(host: str) -> str:
+    """The same text for all spellings of an IP address. Other text is unchanged."""
+    return str(ip_of(host) or host) if ":" in host else host
+
+
+def is_loopback(host: str) -> bool:
+    found = ip_of(host)
+    return host == "localhost" if found is None else found.is_loopback
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether `host` stands for all addresses of a machine."""
+    found = ip_of(host)
+    return not host if found is None else found.is_unspecified
 
 
 def _resolvable(host: str) -> bool:

@@ -12,6 +12,7 @@ from broker.network.request import ClientConnection
 from broker.network.stats import NetworkStats
 from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource, Rights, Rules
 from broker.settings.broker import OPEN_WITHOUT_ACLS
+from raft.address import canonical_host, host_of
 
 log = logging.getLogger("chronik_server")
 
@@ -71,8 +72,7 @@ class Authorizer:
         return None if rights.unlimited else rights
 
     def _find(self, user: str, peer: str) -> Rights:
-        host = peer.rpartition(":")[0].strip("[]")
-        host = host[7:] if host.startswith("::ffff:") and "." in host else host
+        host = canonical_host(host_of(peer))
         rights = self._clients.get((user, host))
         if rights is None:
             if len(self._clients) >= CLIENTS_MAX:

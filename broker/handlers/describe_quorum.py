@@ -97,7 +97,7 @@ def _nodes(services: Services, status: QuorumStatus) -> list[Node]:
     for member in (*status.voters, *status.learners):
         broker = services.broker.image.brokers.get(member.node_id)
         host, _, port = (broker.raft_address if broker is not None else "").rpartition(":")
-        listeners = [Listener(name=_LISTENER, host=host, port=int(port))] if host and port.isdigit() else []
+        listeners = [Listener(name=_LISTENER, host=host.strip("[]"), port=int(port))] if host and port.isdigit() else []
         nodes.append(Node(node_id=member.node_id, listeners=listeners))
     return nodes
 

@@ -6,6 +6,7 @@ from broker.coordinator.groups.machine import GroupsMachine
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.services import Services
 from broker.network.request import Request
+from raft.address import canonical_host, host_of
 
 
 def coordinator(services: Services, group_id: str, may_be_empty: bool = False) -> GroupsMachine:
@@ -20,8 +21,7 @@ def coordinator(services: Services, group_id: str, may_be_empty: bool = False) -
 
 def client_host(request: Request) -> str:
     """The client's address in Kafka's format, with a leading slash."""
-    peer = request.connection.peer
-    return "/" + peer.rpartition(":")[0].strip("[]")
+    return "/" + canonical_host(host_of(request.connection.peer))
 
 
 def name_and_id(services: Services, name: str, topic_id: bytes, by_id: bool) -> tuple[str, bytes] | None:

@@ -12,12 +12,14 @@ from broker.handlers.long_responses import LongResponses
 from broker.handlers.topic_settings import SettingsView
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
+from broker.metadata.addresses import ClientHosts
 from broker.metadata.image import BrokerImage, TopicImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
 from broker.network.request import Request
 from broker.protocol.errors import ProtocolError
 from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
+from raft.address import canonical_host
 from wal.entry import META_TOPIC, GroupId
 
 ZERO_ID = bytes(16)
@@ -30,6 +32,7 @@ class Services:
     """Passed to every handler. `dispatcher`: for ApiVersions. Memory accounts of Fetch: `reading` for records, `open_fetches` for its state."""
 
     __slots__ = (
+        "_hosts",
         "authentication",
         "authorizer",
         "broker",
@@ -57,6 +60,7 @@ class Services:
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
         self.open_fetches = budget.account("open fetches")
+        self._hosts = ClientHosts({}, -1)
 
     def topic(self, key: TopicKey) -> TopicImage | None:
         """Find a topic by name or id. `__meta` is not visible to clients."""
@@ -103,17 +107,14 @@ class Services:
         return LeaderHint(leader_id, leader_epoch) if leader_id >= 0 else None
 
     def address(self, broker: BrokerImage, request: Request) -> tuple[str, int]:
-        """Advertised host and port of `broker`; by default, the address that this client has connected to."""
-        connection = request.connection
-        return broker.host or client_side_host(connection.local_host), broker.port or connection.local_port
+        """Host and port of `broker` for the client of `request`."""
+        connection, brokers = request.connection, self.broker.image.brokers
+        if self._hosts.brokers is not brokers:
+            self._hosts = ClientHosts(brokers, self.broker.node_id)
+        return self._hosts.of(broker, canonical_host(connection.local_host)), broker.port or connection.local_port
 
     def endpoints(self, leaders: set[int], request: Request) -> list[Endpoint]:
         """Addresses of those brokers in `leaders` that are registered."""
         brokers = self.broker.image.brokers
         known = [brokers[node_id] for node_id in sorted(leaders) if node_id in brokers]
         return [Endpoint(one.node_id, *self.address(one, request), one.rack) for one in known]
-
-
-def client_side_host(host: str) -> str:
-    """Local address of a connection, with IPv4-mapped IPv6 addresses as IPv4."""
-    return host[7:] if host.startswith("::ffff:") and "." in host else host

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.config import NodeConfig, TlsConfig
 from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
+from raft.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
 from wal.entry import Buffer, GroupId
 
@@ -55,7 +56,7 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
 
     network = config.network
     settings = NetworkConfig(
-        listen=f"{config.raft_host}:{config.raft_port}",
+        listen=join_address(config.raft_host, config.raft_port),
         connections_max=descriptors_for_peers(raise_descriptor_limit()),
         connect_timeout_ms=network.connect_timeout_ms,
         request_timeout_ms=network.request_timeout_ms,
@@ -103,8 +104,8 @@ class Links:
         for seed in self.seeds:
             if seed.node_id == config.node_id:
                 return seed.address
-        host = config.raft_host if config.raft_host not in ("", "0.0.0.0", "::") else config.advertised_host or "127.0.0.1"
-        return f"{host}:{config.raft_port}"
+        host = config.raft_host if not is_wildcard(config.raft_host) else config.advertised_host or "127.0.0.1"
+        return join_address(host, config.raft_port)
 
     def address_of(self, node_id: int) -> str:
         """Address of this or another node; "" if unknown."""

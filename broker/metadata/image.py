@@ -17,7 +17,7 @@ from wal.entry import GroupId, group_id
 
 @dataclass(frozen=True, slots=True)
 class BrokerImage:
-    """A registered broker. `host` "": no address is advertised, clients get the address that they connected to."""
+    """A registered broker. `host` "": clients get the default (`broker.metadata.addresses`)."""
 
     node_id: int
     host: str

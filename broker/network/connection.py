@@ -162,7 +162,7 @@ class Connection(asyncio.BufferedProtocol):
         local = transport.get_extra_info("sockname")
         if isinstance(peer, tuple) and isinstance(local, tuple):
             self.peer = f"{peer[0]}:{peer[1]}"
-            self.local_host, self.local_port = local[0], local[1]
+            self.local_host, self.local_port = self.local_host or local[0], local[1]  # with TLS, the client may have sent a name
         socket = transport.get_extra_info("socket")
         if not self._listener.register(self, socket.fileno() if socket is not None else -1):
             self.blocked |= blocked_by.CLOSING

@@ -18,7 +18,7 @@ from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.network.tls import Certificates, Greeting, Handshakes
 from broker.network.turns import Turns
-from raft.address import AddressError
+from raft.address import AddressError, is_wildcard, join_address
 from raft.api import Clock
 from wal.entry import Buffer
 
@@ -127,7 +127,10 @@ class KafkaListener:
         # The loop accepts the whole backlog before any connection can be refused, so it must fit into the reserved descriptors.
         backlog = min(BACKLOG, max(self.limits.descriptors // 8, 16))
         try:
-            server = await loop.create_server(self._new_connection, host or None, port, backlog=backlog, reuse_port=reuse_port or None)
+            if ":" in host and is_wildcard(host):
+                server = await loop.create_server(self._new_connection, sock=_dual_stack(port, reuse_port), backlog=backlog)
+            else:
+                server = await loop.create_server(self._new_connection, host or None, port, backlog=backlog, reuse_port=reuse_port or None)
         except OSError as error:
             raise ListenError(_explain(error, host, port)) from error
         bound = server.sockets[0].getsockname()[1]
@@ -136,7 +139,7 @@ class KafkaListener:
             self._sweeping = True
             self._clock.call_later(SWEEP_MS, self._sweep)
         self._servers.append(server)
-        log.info("Kafka listener on %s:%d%s", host or "*", bound, " with TLS" if self.encrypted else "")
+        log.info("Kafka listener on %s%s", join_address(host or "*", bound), " with TLS" if self.encrypted else "")
 
     async def stop(self, grace_ms: int = 5_000) -> None:
         """Stop accepting and reading, wait up to `grace_ms` for the responses in flight, then close."""
@@ -235,8 +238,14 @@ class KafkaListener:
             connection.pressure_changed(paused)
 
 
+def _dual_stack(port: int, reuse_port: bool) -> socket.socket:
+    """A socket for all IPv6 and IPv4 addresses. The event loop's own would refuse IPv4."""
+    bound = socket.create_server(("::", port), family=socket.AF_INET6, reuse_port=reuse_port, dualstack_ipv6=socket.has_dualstack_ipv6())
+    return socket.socket(proto=socket.IPPROTO_TCP, fileno=bound.detach())  # asyncio sets TCP_NODELAY only if the protocol is named
+
+
 def _explain(error: OSError, host: str, port: int) -> str:
-    where = f"{host or '*'}:{port}"
+    where = join_address(host or "*", port)
     if error.errno == errno.EADDRINUSE:
         owner = _owner_of(port)
         return f"Port {port} already in use{owner}. Stop that process, or choose another port with --kafka-port or kafka_port in chronik.toml."

@@ -18,6 +18,7 @@ from typing import Any
 from broker.config import TlsConfig
 from broker.errors import TlsError
 from broker.network.connection import Connection
+from broker.network.server_name import server_name
 
 log = logging.getLogger("chronik_server")
 
@@ -128,10 +129,10 @@ class Handshakes:
         connection.setblocking(False)
         try:
             async with asyncio.timeout(HANDSHAKE_S):
-                await _first_message(connection)
+                name = server_name(await _first_message(connection))
                 async with self._next:
                     await asyncio.sleep(PACE_S)
-            await asyncio.get_running_loop().connect_accepted_socket(create, connection, ssl=self._context, **limits)
+            await asyncio.get_running_loop().connect_accepted_socket(partial(_named, create, name), connection, ssl=self._context, **limits)
         except OSError as error:  # ssl.SSLError and time-outs are OSErrors, too
             self._refuse(
                 f"connection from {peer} closed: the TLS handshake failed: {getattr(error, 'reason', None) or error or type(error).__name__}"
@@ -143,8 +144,15 @@ class Handshakes:
             task.cancel()
 
 
-async def _first_message(connection: socket.socket) -> None:
-    """Wait until the client's first message has arrived as a whole, and leave it in the socket. Raises OSError."""
+def _named(create: Callable[[], Connection], name: str) -> Connection:
+    """Responses name this machine as the client did, so that the certificate is valid for its further connections."""
+    connection = create()
+    connection.local_host = name
+    return connection
+
+
+async def _first_message(connection: socket.socket) -> bytes:
+    """Return the client's first message when it has arrived as a whole, and leave it in the socket. Raises OSError."""
     loop = asyncio.get_running_loop()
     while True:
         ready = asyncio.Event()
@@ -155,13 +163,13 @@ async def _first_message(connection: socket.socket) -> None:
             loop.remove_reader(connection)
         data = connection.recv(_RECORD_BYTES_MAX, socket.MSG_PEEK)
         if not data or data[0] != _HANDSHAKE:
-            return  # OpenSSL explains it
+            return b""  # OpenSSL explains it
         if len(data) >= 9:
             record, message = int.from_bytes(data[3:5], "big"), int.from_bytes(data[6:9], "big")
             if message + 4 > record:
                 raise ConnectionError("the first message of the client is split into several records")
             if len(data) >= 5 + record:
-                return
+                return data
         await asyncio.sleep(_WAIT_S)
 
 

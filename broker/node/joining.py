@@ -10,7 +10,7 @@ from typing import NoReturn
 import msgspec
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.addresses import AddressBook
+from broker.metadata.addresses import AddressBook, own_address
 from broker.metadata.bootstrap import Member as MetaMember
 from broker.metadata.controller import METHOD_SUBMIT
 from broker.metadata.group import why_unusable
@@ -278,10 +278,11 @@ class Joining:
     def _registration(self, identity: Identity | None = None) -> RegisterBroker:
         base, config = self._base, self._base.config
         rack = base.settings.get("broker.rack")
+        host, port = own_address(config)
         return RegisterBroker(
             node_id=base.node_id,
-            host=config.advertised_host,
-            port=config.kafka_port,
+            host=host,
+            port=port,
             raft_address=base.links.own_address,
             directory_id=identity.directory_id if identity is not None else "",
             admin_port=config.admin_port,

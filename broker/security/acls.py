@@ -13,6 +13,8 @@ from typing import Final
 
 import msgspec
 
+from raft.address import canonical_host
+
 
 class Resource(IntEnum):
     ANY = 1
@@ -152,7 +154,7 @@ def _selects(wanted: AclFilter, resource: int, pattern: int, name: str) -> bool:
 
 
 Client = tuple[str, str]
-"""(principal, host), as ACLs name them"""
+"""(principal, host). ACLs keep a host as it was typed; here it is canonical."""
 Masks = tuple[int, int]
 """(operations that are allowed, operations that are denied), as sums of bits"""
 _NOTHING: Final[Masks] = (0, 0)
@@ -217,7 +219,7 @@ def _by_client(acls: Acls) -> dict[Client, dict[AclKey, Masks]]:
     deny = int(Permission.DENY)
     for key, found in acls.items():
         for acl in found:
-            own = grants.setdefault((acl.principal, acl.host), {})
+            own = grants.setdefault((acl.principal, canonical_host(acl.host)), {})
             allowed, denied = own.get(key, _NOTHING)
             bit = 1 << acl.operation
             own[key] = (allowed, denied | bit) if acl.permission == deny else (allowed | bit, denied)

@@ -90,6 +90,7 @@ def channel_options(config: NetworkConfig) -> list[tuple[str, Any]]:
         ("grpc.initial_reconnect_backoff_ms", config.backoff_min_ms),
         ("grpc.min_reconnect_backoff_ms", config.connect_timeout_ms),
         ("grpc.max_reconnect_backoff_ms", config.backoff_max_ms),
+        ("grpc.dns_min_time_between_resolutions_ms", config.backoff_max_ms),  # by default, a node with a new IP address stays lost for 30 s
         ("grpc.enable_retries", 0),
         ("grpc.http2.bdp_probe", 0),  # pings that find the best receive window; a caller receives little
         ("grpc.enable_http_proxy", 0),
