@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import ipaddress
+import logging
 from collections.abc import Mapping
 
 from broker.config import NodeConfig
 from broker.metadata.acl_operations import acls_are_enforced
 from broker.metadata.image import MetadataImage
+
+log = logging.getLogger("chronik_server")
 
 
 def restricts_clients(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> bool:
@@ -32,6 +35,19 @@ def open_ports(config: NodeConfig, settings: Mapping[str, object], image: Metada
             "remove admin.authentication = false, and set admin.token"
         )
     return found
+
+
+class PortWarnings:
+    """Logs each warning of `open_ports` once."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    def check(self, config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> None:
+        for text in open_ports(config, settings, image):
+            if text not in self._logged:
+                self._logged.add(text)
+                log.warning("%s", text)
 
 
 def _is_loopback(host: str) -> bool:

@@ -25,7 +25,7 @@ from broker.node.base import NodeBase, number
 from broker.node.broker import ServingBroker
 from broker.node.deleted_topics import DeletedTopics
 from broker.node.diagnostics import Diagnostics
-from broker.node.exposure import open_ports
+from broker.node.exposure import PortWarnings
 from broker.node.health import Health
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
@@ -130,6 +130,7 @@ class Node:
         self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups)
         self.diagnostics = Diagnostics(self.base, self.progress, self.health.local_tasks)
         self._warnings = SettingWarnings()
+        self._port_warnings = PortWarnings()
         self._clients: ClientSide | None = None
         self._admin: AdminServer | None = None
         self._tasks: Housekeeping | None = None
@@ -192,7 +193,7 @@ class Node:
             if self._clients is not None:
                 self._clients.on_image(old, new)
             self._warnings.on_image(old, new)
-            self._warnings.on_open_ports(open_ports(base.config, base.settings, new))
+            self._port_warnings.check(base.config, base.settings, new)
 
         base.machine.add_listener(on_image)  # after recovery, which has opened the replicas that a restored image contains
         joining.know_peers(member, base.image())
