@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import socket
 import zlib
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
+
+from wal.system import socket_address
 
 TIMEOUT, CONNECTION, TOO_LARGE = "timeout", "connection", "too_large"
 ERRORS = {TIMEOUT: "IPC message timeout", CONNECTION: "Worker connection failed", TOO_LARGE: "IPC message too large"}
@@ -59,20 +59,10 @@ def sockets_in(directory: Path) -> dict[int, Path]:
     return dict(sorted((int(path.stem), path) for path in directory.glob("*.sock") if path.stem.isdecimal()))
 
 
-@contextmanager
-def _address(path: Path) -> Iterator[str]:
-    """A short name of `path`: the address of a Unix socket has at most 107 bytes."""
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        yield f"/proc/self/fd/{directory}/{path.name}"
-    finally:
-        os.close(directory)
-
-
 def listen(path: Path) -> socket.socket:
     """Replace the socket of the previous process. Call it with the lock of the data directory."""
     path.unlink(missing_ok=True)
-    with _address(path) as address:
+    with socket_address(path) as address:
         return socket.create_server(address, family=socket.AF_UNIX)
 
 
@@ -112,7 +102,7 @@ async def _exchange(path: Path, message: bytes, size_bytes: int) -> bytes:
     loop, data = asyncio.get_running_loop(), bytearray()
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
-        with _address(path) as address:
+        with socket_address(path) as address:
             connection.connect(address)  # a Unix socket connects or fails at once
         await loop.sock_sendall(connection, message)
         while part := await loop.sock_recv(connection, 1 << 16):

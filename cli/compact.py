@@ -13,8 +13,8 @@ from broker.version import VERSION
 from cli import collector
 from cli.exits import Exit, StartError
 from cli.pace import PacedFileSystem, paced
-from cli.parent import signal_when_parent_ends
 from wal.faults import file_system
+from wal.system import die_first_without_memory, signal_when_parent_ends
 
 NICENESS = 10
 """Clients come first, but the pass still gets a tenth of a busy processor."""
@@ -33,8 +33,7 @@ def run(node: int, version: str) -> int:
     with suppress(OSError):  # where Linux shares the processor among sessions first, the line above only puts it behind its own node
         os.setsid()
         Path("/proc/self/autogroup").write_text(str(NICENESS))
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
+    die_first_without_memory()
     collector.resume()
     # With PYTHONUNBUFFERED, `sys.stdout` would drop the rest of a write that a signal interrupts.
     with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced() as pace:

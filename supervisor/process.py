@@ -1,6 +1,7 @@
 """A worker's process: started here, or taken over from a supervisor that has ended.
 
-A process is watched by its pidfd, which works for both. The pid of a running worker is in the lock file of its data directory.
+A process is watched by its pidfd, which works for both, or by polling where there is none.
+The pid of a running worker is in the lock file of its data directory.
 """
 
 from __future__ import annotations
@@ -14,10 +15,13 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
+
+from wal import system
 
 log = logging.getLogger("chronik_server")
 
@@ -68,6 +72,14 @@ def remove_files(plan: WorkerPlan, drained: bool) -> None:
                 )
 
 
+def _runs(process: psutil.Process) -> bool:
+    """A zombie holds its locks and ports until its last thread has ended."""
+    try:
+        return process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1)
+    except psutil.NoSuchProcess:
+        return False
+
+
 class WorkerProcess:
     """`ended` is set when the process has ended. `exit_code` is None for a process that another supervisor has started."""
 
@@ -76,14 +88,29 @@ class WorkerProcess:
         self.ended = asyncio.Event()
         self._child = child
         self._loop = asyncio.get_running_loop()
-        self._pidfd = os.pidfd_open(pid)
-        self._loop.add_reader(self._pidfd, self._on_end)
+        self._pidfd = system.process_descriptor(pid)
+        self._polled: psutil.Process | None = None
+        if self._pidfd >= 0:
+            self._loop.add_reader(self._pidfd, self._on_end)
+            return
+        try:
+            self._polled = psutil.Process(pid)
+        except psutil.NoSuchProcess as error:
+            raise ProcessLookupError(f"there is no process {pid}") from error
+        self._loop.call_soon(self._poll, self._polled)
 
     @classmethod
     def start(cls, plan: WorkerPlan) -> WorkerProcess:
         """Start a process in a session of its own: signals from the terminal reach the supervisor only, and the worker survives its end."""
         child = subprocess.Popen(plan.command, stdin=subprocess.DEVNULL, start_new_session=True, env=dict(plan.environment))
         return cls(child.pid, child)
+
+    def _poll(self, process: psutil.Process) -> None:
+        if _runs(process) if self._child is None else self._child.poll() is None:
+            self._loop.call_later(system.PROCESS_POLL_S, self._poll, process)
+        else:
+            self._polled = None
+            self.ended.set()
 
     def _on_end(self) -> None:
         self._loop.remove_reader(self._pidfd)
@@ -100,12 +127,12 @@ class WorkerProcess:
         return 128 - code if code is not None and code < 0 else code
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal, if the process still runs. The pidfd never means another process that got the same pid."""
-        if self._pidfd >= 0:
-            try:
+        """Send a signal, if the process still runs. Both the pidfd and psutil tell it from another one that got the same pid."""
+        with suppress(ProcessLookupError, psutil.NoSuchProcess):  # it has just ended; `ended` follows
+            if self._pidfd >= 0:
                 signal.pidfd_send_signal(self._pidfd, number)
-            except ProcessLookupError:
-                pass  # it has just ended; `_on_end` follows
+            elif self._polled is not None:
+                self._polled.send_signal(number)
 
     async def stop(self, seconds: float) -> bool:
         """SIGTERM, and SIGKILL after `seconds`. Whether it stopped by itself."""

@@ -31,7 +31,7 @@ class DataDirectoryError(WalError):
     """The data directory is unusable: locked, not ours, unwritable, or of an unknown format version. The text says what to do."""
 
 
-UNREADABLE = frozenset((errno.EIO, errno.EUCLEAN, errno.EBADMSG))
+UNREADABLE = frozenset((errno.EIO, getattr(errno, "EUCLEAN", errno.EIO), errno.EBADMSG))
 """The disk, or the checksum of the file system, reports that these bytes cannot be read."""
 SPACE = frozenset((errno.ENOSPC, errno.EDQUOT))
 TEMPORARY = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN, errno.EINTR, errno.EBUSY, errno.ETIMEDOUT))

@@ -11,6 +11,7 @@ import fcntl
 import os
 from typing import Protocol
 
+from wal import system
 from wal.entry import Buffer
 from wal.errors import DataDirectoryError, DiskFullError
 from wal.settings import BLOCK_BYTES
@@ -174,7 +175,7 @@ class RealFile:
             written += more
 
     def fdatasync(self) -> None:
-        os.fdatasync(self.fd)  # noqa: TID251 - the one place
+        system.flush_data(self.fd)
 
     def pwrite_durably(self, data: Buffer, position: int) -> None:
         if self.direct and _DURABLE_WRITES:
@@ -276,7 +277,7 @@ class RealFileSystem:
     def sync_directory(self, path: str) -> None:
         fd = os.open(path or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)  # noqa: TID251 - the one place
+            system.flush(fd)
         finally:
             os.close(fd)
 

@@ -12,7 +12,6 @@ import asyncio
 import logging
 import os
 import struct
-import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -31,6 +30,7 @@ from broker.protocol.api_keys import APIS, ApiKey
 from broker.security.credentials import MECHANISMS, PLAIN, find_for_plain, is_password
 from broker.security.scram import LoginError, ScramExchange, parse_plain
 from broker.security.session import Session
+from wal import system
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
@@ -253,5 +253,5 @@ class Authentication:
 
 def _lower_priority() -> None:
     """Requests go first. Linux has a priority for each thread; elsewhere this would be the process's."""
-    if sys.platform == "linux":
+    if system.LINUX:
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from time import CLOCK_BOOTTIME, clock_gettime_ns, time_ns
+from time import clock_gettime_ns, time_ns
+
+from wal.system import STEADY_CLOCK
 
 
 class LoopClock:
@@ -16,7 +18,7 @@ class LoopClock:
         self._loop = loop
 
     def now_ms(self) -> int:
-        return clock_gettime_ns(CLOCK_BOOTTIME) // 1_000_000
+        return clock_gettime_ns(STEADY_CLOCK) // 1_000_000
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
         self._loop.call_later(delay_ms / 1000, callback)

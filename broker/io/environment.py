@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import time
 from collections.abc import Callable
 from random import Random
@@ -16,6 +15,7 @@ from broker.io.disk import Done, NodeDisk, Runs
 from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
 from raft.api import Clock, Disk
+from wal import system
 from wal.faults import file_system
 from wal.filesystem import FileSystem
 from wal.settings import WalSettings
@@ -53,6 +53,6 @@ def start_compaction(directory: str) -> HelperProcess:
 def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:
     """The environment of a node that runs on `loop`."""
     random = Random(os.urandom(16))
-    start_helper = start_compaction if sys.platform == "linux" else None  # elsewhere it might outlive the node
+    start_helper = start_compaction if system.LINUX else None  # elsewhere it might outlive the node
     clock, files = LoopClock(loop), file_system()
     return Environment(loop, clock, wall_time_ms, random, files, lambda: NodeDisk(loop), grpc_network, WalSettings(), start_helper, time.thread_time)

@@ -6,6 +6,8 @@ import os
 import resource
 from pathlib import Path
 
+from wal import system
+
 MIB = 1024 * 1024
 BUDGET_SHARE = 4
 """The memory budget is a quarter of the memory. The rest is for the interpreter, its objects and malloc."""
@@ -45,7 +47,7 @@ def memory_bytes(root: Path = Path("/")) -> int:
 
 def cores(root: Path = Path("/")) -> int:
     """Processor cores that this process may use, or the limit of a cgroup if that is lower; at least 1."""
-    found = len(os.sched_getaffinity(0))
+    found = system.usable_cores()
     for group in _cgroups(root, "cpu"):
         quota, period = _text(group / "cpu.max").split() or (_text(group / "cpu.cfs_quota_us"), _text(group / "cpu.cfs_period_us"))
         if quota.isdecimal():  # not "max" or -1
@@ -64,11 +66,7 @@ def memory_budget_bytes(configured: int = -1, log_bytes: int = 0) -> int:
 def raise_descriptor_limit() -> int:
     """Raise the soft limit of file descriptors to the hard limit, at most DESCRIPTORS_MAX. Returns the new limit."""
     soft, hard = (DESCRIPTORS_MAX if limit == resource.RLIM_INFINITY else limit for limit in resource.getrlimit(resource.RLIMIT_NOFILE))
-    wanted = min(hard, DESCRIPTORS_MAX)
-    if soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-        return wanted
-    return soft
+    return system.allow_descriptors(soft, min(hard, DESCRIPTORS_MAX))
 
 
 def descriptors_for_clients(limit: int) -> int:

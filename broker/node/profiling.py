@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from broker.node.refused import Refused
+from wal import system
 
 SAMPLES_PER_SECOND = 50
 SECONDS_MAX = 600
@@ -56,7 +57,7 @@ class Profiler:
 
     async def _record(self, program: str, directory: Path) -> asyncio.subprocess.Process:
         flags = ["--pid", os.getpid(), "--output", directory / "profile.svg", "--rate", SAMPLES_PER_SECOND, "--duration", SECONDS_MAX, "--threads"]
-        if sys.platform == "linux":
+        if system.LINUX:
             flags.append("--native")
         nothing = asyncio.subprocess.DEVNULL
         with _create(directory / "errors") as errors:
@@ -118,5 +119,5 @@ def _create(path: Path) -> BinaryIO:
 
 def _allow_tracing(allowed: bool) -> None:
     """Let a child process read our memory. By default, some systems allow this only to parents."""
-    if sys.platform == "linux":
+    if system.LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_PTRACER, _ANY if allowed else 0, 0, 0, 0)

@@ -12,6 +12,7 @@ from pathlib import Path
 from broker.security.credentials import MECHANISMS
 from cli.ctl.exits import usage
 from cli.kafka.login import Access, Login
+from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"
 SYSTEM = "system"
@@ -33,7 +34,7 @@ def access_of(
 
 def _tls(authorities: str, certificate: str | None) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cafile=None if authorities == SYSTEM else authorities)
+        context = tls_context(ca_file=None if authorities == SYSTEM else authorities)
         if certificate:
             context.load_cert_chain(certificate)
     except (ssl.SSLError, OSError) as error:

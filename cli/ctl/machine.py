@@ -7,14 +7,16 @@ import ipaddress
 import os
 import shutil
 import socket
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import psutil
+
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.sizes import size_text
+from wal import system
 
 if TYPE_CHECKING:
     from broker.config import NodeConfig
@@ -40,10 +42,10 @@ def is_loopback(host: str) -> bool:
 def runs_here(info: Mapping[str, Any]) -> bool:
     """Whether the node with this /admin/node/info runs on this machine."""
     try:
-        command = Path(f"/proc/{info['pid']}/cmdline").read_bytes()
-    except OSError:
+        command = " ".join(psutil.Process(info["pid"]).cmdline())
+    except psutil.Error:
         return False
-    return b"chronik" in command and os.path.isdir(info["paths"]["data"])
+    return "chronik" in command and os.path.isdir(info["paths"]["data"])
 
 
 def check_connection(node: str, address: str, what: str, remedy: str) -> Finding:
@@ -126,7 +128,7 @@ def check_open_files(pid: int) -> Finding:
     try:
         line = next(line for line in Path(f"/proc/{pid}/limits").read_text().splitlines() if line.startswith("Max open files"))
     except (OSError, StopIteration):
-        return Finding("limits", WARNING, "the limits of the node are not visible", "run this as the user of the node")
+        return Finding("limits", WARNING, "the limits of the node are not visible", "run this as the user of the node" if system.LINUX else "")
     limit = line.split()[3]
     if limit != "unlimited" and int(limit) < OPEN_FILES_MIN:
         text = f"the node may open only {limit} files and connections"
@@ -136,7 +138,7 @@ def check_open_files(pid: int) -> Finding:
 
 def check_clock() -> Finding:
     """Whether the system synchronizes its clock."""
-    if sys.platform != "linux":
+    if not system.LINUX:
         return Finding("clock", OK, "not checked on this system", "")
     timex = ctypes.create_string_buffer(1024)  # struct timex, all zero: only read
     if ctypes.CDLL(None).adjtimex(timex) == _NOT_SYNCHRONIZED:

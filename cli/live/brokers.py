@@ -13,6 +13,7 @@ from broker.security.credentials import PLAIN, SHA_256, SHA_512
 from cli.kafka.client import Client, parse_servers
 from cli.kafka.errors import RefusedError, UnreachableError
 from cli.kafka.login import Access, Login
+from wal.system import tls_context
 
 MECHANISMS = (SHA_512, SHA_256, PLAIN)
 
@@ -20,7 +21,7 @@ MECHANISMS = (SHA_512, SHA_256, PLAIN)
 @lru_cache(maxsize=1)
 def _context(_versions: tuple[int, ...], cert_file: str, key_file: str, ca_file: str) -> ssl.SSLContext:
     """Shared by all clients, until a file changes. The node's certificate is sent if a broker asks for one."""
-    context = ssl.create_default_context(cafile=ca_file)
+    context = tls_context(ca_file=ca_file)
     context.load_cert_chain(cert_file, key_file or None, password=lambda: b"")
     return context
 

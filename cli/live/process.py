@@ -14,7 +14,6 @@ import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from uvicorn.config import Config
@@ -25,6 +24,7 @@ from cli import collector, logs
 from cli.exits import Exit
 from cli.live.brokers import Brokers
 from cli.live.session import Session
+from wal import system
 
 NICENESS = 10
 SWITCH_SECONDS = 0.05
@@ -104,7 +104,7 @@ class Server:
     async def _open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
         """Continue where the node has stopped: behind the head of the request."""
         connection.setblocking(False)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STUCK_MS)
+        system.close_when_stuck(connection, STUCK_MS)
         _, protocol = await self._loop.connect_accepted_socket(
             lambda: Connection(config=self._config, server_state=self._state, app_state={"handover": handover}), connection
         )
@@ -127,8 +127,7 @@ def run() -> int:
         signal.signal(number, signal.SIG_IGN)
     os.nice(NICENESS)
     sys.setswitchinterval(SWITCH_SECONDS)
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")  # when memory is short, the system ends this process instead of the node
+    system.die_first_without_memory()
     collector.resume()
     logs.configure("warn")
 

@@ -24,11 +24,11 @@ from broker.node.node import run_node
 from cli import logs
 from cli.config import Settings
 from cli.exits import Exit
-from cli.parent import signal_when_parent_ends
 from cli.start import run
 from cli.testing.faults import Fault, RequestFaults
 from wal.faults import ENVIRONMENT as DISK_FAULTS
 from wal.store import WalStore
+from wal.system import signal_when_parent_ends
 
 _DESCRIPTORS_MAX = 4096
 
@@ -75,7 +75,7 @@ class Commands:
 def run_forked_node(control: socket.socket, log: Path, settings: Settings, faults: list[Fault], disk: Path) -> NoReturn:
     """Run a node in this forked process and exit with its code. `disk`: the file with its disk faults (`wal.faults`)."""
     code: int = Exit.UNEXPECTED
-    signal_when_parent_ends(signal.SIGKILL)  # elsewhere than on Linux the node exits when the control socket is closed
+    signal_when_parent_ends(signal.SIGKILL)
     try:
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)

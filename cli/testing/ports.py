@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import random
 import socket
-import sys
 from collections.abc import Sequence
 
 from cli.ports import outgoing_ports
+from wal import system
 
 LOWEST, HIGHEST = 10_000, 65_535
 TRIES = 1_000
@@ -54,7 +54,7 @@ class Reservation:
         except OSError:
             holder.close()
             return
-        if sys.platform != "linux":
+        if not system.LINUX:
             holder.close()
         self._sockets[port] = holder
 

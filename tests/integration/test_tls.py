@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import ssl
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from tests.certificates import make_authority, make_certificate
 from tests.integration.test_live import ask, feed, records
 from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster, wait_until
+from wal.system import tls_context
 
 RECORDS = 200
 VALUE = bytes(range(256)) * 400
@@ -107,7 +107,7 @@ def test_the_live_feed_logs_in_over_tls(cluster: ProcessCluster, authority: Path
 
 def certificate_of(node: Any, authority: Path, client: tuple[Path, Path] | None = None) -> str:
     """Connect, send an ApiVersions request, and return the name in the node's certificate."""
-    context = ssl.create_default_context(cafile=str(authority))
+    context = tls_context(ca_file=str(authority))
     if client is not None:
         context.load_cert_chain(*client)
     with socket.create_connection((node.host, node.kafka), 10) as plain, context.wrap_socket(plain, server_hostname=node.host) as connection:

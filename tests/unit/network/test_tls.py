@@ -19,6 +19,7 @@ from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from tests.certificates import make_authority, make_certificate
 from tests.conditions import until
+from wal.system import tls_context
 
 
 @pytest.fixture(params=[asyncio.DefaultEventLoopPolicy, uvloop.EventLoopPolicy], ids=["asyncio", "uvloop"])
@@ -42,7 +43,7 @@ async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch
     stats = listener.stats
     hanging = [socket.create_connection(("127.0.0.1", listener.port)) for _ in range(4)]
     await until(lambda: stats.connections_refused == 2, "the end of the oldest handshakes")
-    _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=ssl.create_default_context(cafile=str(authority)))
+    _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
     await until(lambda: stats.connections == 1, "the connection")
     assert hanging[0].recv(1) == b"", "the oldest is closed"
     writer.close()

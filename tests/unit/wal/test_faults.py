@@ -55,7 +55,7 @@ def test_skipped_fsyncs_keep_the_content_and_journal_files_are_sparse(monkeypatc
     control = tmp_path / "faults.json"
     control.write_text(json.dumps({"skip_fsync": True}))
     monkeypatch.setenv(ENVIRONMENT, str(control))
-    monkeypatch.setattr("os.fdatasync", lambda fd: pytest.fail("flushed"))
+    monkeypatch.setattr("wal.system.flush_data", lambda fd: pytest.fail("flushed"))
     monkeypatch.setattr("os.fsync", lambda fd: pytest.fail("flushed"))
     made = make_journal_file(file_system(), str(tmp_path), 1, 4 * PIECE_BYTES, direct=True)
     assert made.file.size() == 4 * PIECE_BYTES and os.stat(made.path).st_blocks == 0
