@@ -22,11 +22,11 @@ OLDER = "c5fb51d"
 """The oldest commit from which a cluster can be upgraded without stopping. Raise it only with a note in CHANGELOG.md."""
 
 
-def older_version(folder: Path) -> list[str]:
+def older_version(folder: Path, commit: str = OLDER) -> list[str]:
     """Build and install the wheel of the older version, and return the command line of its `chronik-server`."""
-    archive = subprocess.run(["git", "archive", OLDER], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"commit {OLDER} is not available: {archive.stderr.decode()[:200]}")
+        pytest.skip(f"commit {commit} is not available: {archive.stderr.decode()[:200]}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder / "sources", filter="data")
     pip, site = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"), folder / "site"
@@ -72,3 +72,24 @@ def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> No
         third.start()
         third.wait_ready()
         assert json.loads(third.get("/admin/tasks")[1])[0]["state"] == "done"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_the_last_release_is_upgraded_under_load_and_a_node_can_go_back_meanwhile(tmp_path):
+    released, current = older_version(tmp_path / "older", "c7e7c31e"), chronik.program()
+    cluster = ProcessCluster(tmp_path, environment=FEW_COORDINATORS)
+    for node in cluster.nodes.values():
+        node.program = released
+    with cluster:
+        with Load(cluster) as load:
+            for step, (number, program) in enumerate([(1, current), (2, current), (1, released), (3, current), (1, current)]):
+                wait_until("all replicas to be in sync", lambda: in_sync(cluster))
+                node = cluster.nodes[number]
+                assert node.terminate() == 0
+                node.program = program
+                node.start()
+                node.wait_ready()
+                make_topic(cluster, f"step-{step}")
+                load.wait_progress()
+        assert load.problems() == [] and cluster.surprises() == []

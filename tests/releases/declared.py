@@ -1,0 +1,59 @@
+"""Prints the names that a version declares: commands, flags, keys, variables, Kafka settings and the package `chronik`.
+
+A script, so that it also runs on the sources of a release: `python -P declared.py SOURCES`.
+"""
+
+import inspect
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import typer
+
+
+def flags(name, command):
+    yield f"command {name}"
+    for position, _ in enumerate(one for one in command.params if one.param_type_name == "argument"):
+        yield f"argument {name} {position}"
+    for parameter in command.params:
+        yield from (f"flag {name} {flag}" for flag in (*parameter.opts, *parameter.secondary_opts) if flag.startswith("-"))
+        if parameter.envvar:
+            yield f"variable {parameter.envvar}"
+    for word, below in getattr(command, "commands", {}).items():
+        yield from flags(f"{name} {word}", below)
+
+
+def python_names(name, thing):
+    """A parameter has its position unless it is keyword-only, and a further line if it is optional."""
+    yield f"python {name}"
+    if inspect.isfunction(thing) or (inspect.isclass(thing) and not issubclass(thing, Exception)):
+        for position, one in enumerate(inspect.signature(thing).parameters.values()):
+            yield f"python {name}({one.name})" + ("" if one.kind in (one.KEYWORD_ONLY, one.VAR_KEYWORD) else f" at {position}")
+            if one.default is not one.empty:
+                yield f"python {name}({one.name}) optional"
+    if inspect.isclass(thing):
+        for member in {*vars(thing), *inspect.get_annotations(thing)}:
+            if not member.startswith("_"):
+                yield from python_names(f"{name}.{member}", getattr(thing, member, None))
+
+
+def names(sources):
+    yield from flags("chronik-server", typer.main.get_command(import_module("cli.app").app))
+    for key in import_module("cli.keys").KEYS.values():
+        yield f"key {key.name}"
+        yield from (f"variable {name}" for name in key.env_names)
+    settings = import_module("broker.settings")
+    yield from (f"broker setting {name}" for name in settings.BROKER_SETTINGS)
+    yield from (f"topic setting {name}" for name in settings.TOPIC_SETTINGS)
+    if not (sources / "chronik").is_dir():
+        return  # the first release has neither this package nor kraft-ctl
+    yield from flags("kraft-ctl", typer.main.get_command(import_module("cli.ctl.app").app))
+    for module in ("chronik", "chronik.testing", "chronik.pytest_plugin"):
+        for name, thing in list(vars(import_module(module)).items()):
+            if not name.startswith("_") and getattr(thing, "__module__", "").startswith("chronik"):
+                yield from python_names(f"{module}.{name}", thing)
+
+
+if __name__ == "__main__":
+    sys.path.insert(0, sys.argv[1])
+    print("\n".join(names(Path(sys.argv[1]))))

@@ -1,0 +1,46 @@
+"""Records a release, once: `python -m tests.releases.record NAME SOURCES`, with the folder of its unpacked sources.
+
+NAME.names lists its names. NAME.tar.xz has the data directories of three nodes, two of them killed, and `content`: what a client read from them.
+"""
+
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+from tests.processes import ProcessCluster, wait_until
+from tests.releases import names, stored
+
+HERE = Path(__file__).parent
+SETTLE_S = 15
+"""Some metrics appear with the first round of periodic work."""
+
+
+def record(name, sources, folder):
+    is_first = not (sources / "chronik").is_dir()
+    cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, "PYTHONPATH": str(sources)})
+    for node in cluster.nodes.values():
+        node.program = [sys.executable, "-P", "-m", "cli.main" if is_first else "chronik"]
+    with cluster:
+        stored.create_topics(cluster, {} if is_first else {"retention.ms": "-1"})
+        stored.write(cluster, 0)
+        for node in cluster.nodes.values():
+            node.terminate()  # moves the records to segments
+        cluster.start()
+        stored.write(cluster, 1)
+        wait_until("both commits", lambda: sum("committed" in line for line in stored.read(cluster)) == 2)
+        (folder / "content").write_text("\n".join(stored.read(cluster)))
+        time.sleep(SETTLE_S)
+        found = names.declared(sources) | names.served(cluster) | (set() if is_first else names.printed(sources, cluster))
+        cluster.nodes[1].terminate()
+    found |= set() if is_first else names.supervised(sources, folder)
+    (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found)))
+    with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
+        for path in (folder / "content", *folder.glob("node-*/data")):
+            archive.add(path, path.relative_to(folder))
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as temporary:
+        record(sys.argv[1], Path(sys.argv[2]).resolve(), Path(temporary))

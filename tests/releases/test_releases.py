@@ -1,0 +1,76 @@
+"""Today's nodes start on the data of each release, and offer all of its names."""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+from confluent_kafka.admin import AdminClient, ConfigResource
+
+from tests.integration.support import ADMIN, make_topic
+from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.releases import names, stored
+from tests.wire import Wire
+
+pytestmark = pytest.mark.cluster
+HERE = Path(__file__).parent
+FORMAT_1 = "3d34bdca"
+
+
+@pytest.fixture(scope="module", params=[FORMAT_1, "c7e7c31e"])
+def release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def cluster(release, tmp_path_factory):
+    """The recorded cluster on today's code, after retention has run and clients have written once more."""
+    folder = tmp_path_factory.mktemp(release)
+    with tarfile.open(HERE / f"{release}.tar.xz") as archive:
+        archive.extractall(folder, filter="data")
+    with ProcessCluster(folder, environment={**stored.ENVIRONMENT, "CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "100"}) as cluster:
+
+        def expired():
+            with Wire(cluster.nodes[cluster.wait_leader("expiring")].kafka) as wire:
+                return wire.earliest("expiring") == (0, 2 * len(stored.CODECS))
+
+        wait_until("the retention that the user has set to act", expired)
+        wait_until("the end of the conversion", lambda: not list(folder.glob("*/data/converted_topics")))
+        cluster.recorded, cluster.found = (folder / "content").read_text().splitlines(), stored.read(cluster)
+        stored.write(cluster, 2)
+        yield cluster
+        assert cluster.surprises() == []
+
+
+def settings_of(cluster, topic):
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
+    (answer,) = admin.describe_configs([ConfigResource("topic", topic)]).values()
+    return {name: one.value for name, one in answer.result(60).items()}
+
+
+def test_records_transactions_and_offsets_are_whole(cluster):
+    assert len(cluster.recorded) == 31
+    assert cluster.found == cluster.recorded
+    wait_until("the new records behind the old ones", lambda: len(stored.read(cluster)) == 47)
+
+
+def test_old_topics_keep_their_records_and_new_ones_get_the_default(cluster, release):
+    assert settings_of(cluster, "orders").items() >= {("retention.ms", "-1"), ("max.message.bytes", "2000000")}
+    assert settings_of(cluster, "expiring")["retention.ms"] == "1000"
+    assert settings_of(cluster, make_topic(cluster, "new"))["retention.ms"] == "604800000"
+    assert ("kraft-ctl config unset topic orders retention.ms" in cluster.log_tails(10_000)) == (release == FORMAT_1)
+
+
+def test_all_names_are_still_offered(cluster, release, tmp_path):
+    missing = set((HERE / f"{release}.names").read_text().splitlines()) - names.declared(ROOT)
+    if release != FORMAT_1:
+        missing -= names.supervised(ROOT, tmp_path)
+
+    def complete():
+        """Some fields and metrics appear with the first round of periodic work."""
+        missing.difference_update(names.served(cluster))
+        if missing and all(name.startswith("output of") for name in missing):
+            missing.difference_update(names.printed(ROOT, cluster))
+        assert not missing, "\n".join(sorted(missing))
+        return True
+
+    wait_until("all names of the release", complete)
