@@ -2,7 +2,7 @@
 
 v0 an empty list means all topics · v1 null means all, rack, controller, internal · v2 cluster id · v4 the client allows automatic creation ·
 v5 offline replicas · v7 leader epoch · v8 authorized operations · v9 flexible · v10 topic ids · v11 no cluster operations · v12 null names, by id ·
-v13 top-level error. `broker.metadata.addresses` chooses the hosts of the brokers.
+v13 top-level error. `broker.metadata.advertised` chooses the hosts of the brokers.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from broker.handlers.long_responses import LongResponses
 from broker.handlers.topic_settings import SettingsView
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
-from broker.metadata.addresses import ClientHosts
+from broker.metadata.advertised import ClientHosts
 from broker.metadata.image import BrokerImage, TopicImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler

@@ -1,45 +1,46 @@
-"""The addresses under which clients find the brokers.
+"""Addresses of the other nodes, from `__meta`, the seeds and the nodes themselves. No I/O.
 
-A broker without a host of its own is named by the host of its Raft address. Only if all such brokers run on the answering machine, a client gets the
-host that it has used. So every node of a cluster gives the same answer: clients reconnect whenever the address of a broker changes.
+`__meta` holds the address that each broker registered last. When all addresses of a cluster have changed, no node is reachable at these or can
+register new ones. Therefore an address where the broker itself has answered overrides the registered one, until the broker registers again. Addresses
+reported by third nodes only fill gaps, until this node has caught up with `__meta`: then a broker that is not registered was removed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.config import NodeConfig
 from broker.metadata.image import BrokerImage
-from raft.address import host_of, ip_of, is_loopback, is_wildcard
 
 
-def own_address(config: NodeConfig) -> tuple[str, int]:
-    """Host and port that a broker registers. The host is "" if the default is right."""
-    return config.advertised_host or _separate_host(config), config.advertised_port or config.kafka_port
+class AddressBook:
+    """ "host:port" by broker id. Invariant: our own id is not in it."""
+
+    __slots__ = ("_found", "_node_id", "_reported")
+
+    def __init__(self, node_id: int, seeds: Mapping[int, str]) -> None:
+        self._node_id = node_id
+        self._reported: dict[int, str] = dict(seeds)
+        self._found: dict[int, tuple[str, str]] = {}  # (registered address at that time or "", address where the broker answered)
+
+    def add_reported(self, addresses: Mapping[int, str]) -> None:
+        """Add addresses that other nodes report."""
+        self._reported |= addresses
+
+    def add_found(self, node_id: int, address: str, brokers: Mapping[int, BrokerImage]) -> None:
+        """Add an address where the broker itself answered, or which it sent."""
+        self._found[node_id] = (_registered(node_id, brokers), address)
+
+    def addresses(self, brokers: Mapping[int, BrokerImage], caught_up: bool) -> dict[int, str]:
+        """Return the addresses to connect to. `brokers`: the registered brokers that this node knows."""
+        known = {} if caught_up else dict(self._reported)
+        known |= {node_id: broker.raft_address for node_id, broker in brokers.items()}
+        for node_id, (registered, address) in self._found.items():
+            if registered == _registered(node_id, brokers) and (registered or not caught_up):
+                known[node_id] = address
+        known.pop(self._node_id, None)
+        return known
 
 
-def _separate_host(config: NodeConfig) -> str:
-    """The host of a Kafka listener that may not be reachable at the Raft host. With TLS only a name: certificates seldom list IP addresses."""
-    host = config.kafka_host
-    if not config.cluster_enabled or is_wildcard(host) or host in (config.raft_host, host_of(config.advertised_raft_address)):
-        return ""
-    return "" if config.kafka_tls is not None and ip_of(host) is not None else host
-
-
-class ClientHosts:
-    """Hosts of `brokers`, as broker `node_id` reports them."""
-
-    __slots__ = ("_one_machine", "brokers")
-
-    def __init__(self, brokers: Mapping[int, BrokerImage], node_id: int) -> None:
-        self.brokers = brokers
-        machines = {host_of(one.raft_address) for one in brokers.values() if not one.host or one.node_id == node_id}
-        self._one_machine = node_id in brokers and len(machines) == 1
-
-    def of(self, broker: BrokerImage, used: str) -> str:
-        """`used`: the host to which the client has connected."""
-        if broker.host or self._one_machine:
-            return broker.host or used
-        host = host_of(broker.raft_address)
-        only_from_here = is_wildcard(host) or (is_loopback(host) and not is_loopback(used))
-        return used if only_from_here else host
+def _registered(node_id: int, brokers: Mapping[int, BrokerImage]) -> str:
+    broker = brokers.get(node_id)
+    return broker.raft_address if broker is not None else ""

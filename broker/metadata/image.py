@@ -17,7 +17,7 @@ from wal.entry import GroupId, group_id
 
 @dataclass(frozen=True, slots=True)
 class BrokerImage:
-    """A registered broker. `host` "": clients get the default (`broker.metadata.addresses`)."""
+    """A registered broker. `host` "": clients get the default (`broker.metadata.advertised`)."""
 
     node_id: int
     host: str

@@ -10,7 +10,8 @@ from typing import NoReturn
 import msgspec
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.addresses import AddressBook, own_address
+from broker.metadata.addresses import AddressBook
+from broker.metadata.advertised import own_address
 from broker.metadata.bootstrap import Member as MetaMember
 from broker.metadata.controller import METHOD_SUBMIT
 from broker.metadata.group import why_unusable

@@ -7,7 +7,7 @@ import pytest
 from msgspec import structs
 
 from broker.config import TlsConfig, single_node
-from broker.metadata.addresses import ClientHosts, own_address
+from broker.metadata.advertised import ClientHosts, own_address
 from broker.metadata.image import BrokerImage
 from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic

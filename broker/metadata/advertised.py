@@ -1,0 +1,45 @@
+"""The addresses under which clients find the brokers.
+
+A broker without a host of its own is named by the host of its Raft address. Only if all such brokers run on the answering machine, a client gets the
+host that it has used. So every node of a cluster gives the same answer: clients reconnect whenever the address of a broker changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from broker.config import NodeConfig
+from broker.metadata.image import BrokerImage
+from raft.address import host_of, ip_of, is_loopback, is_wildcard
+
+
+def own_address(config: NodeConfig) -> tuple[str, int]:
+    """Host and port that a broker registers. The host is "" if the default is right."""
+    return config.advertised_host or _separate_host(config), config.advertised_port or config.kafka_port
+
+
+def _separate_host(config: NodeConfig) -> str:
+    """The host of a Kafka listener that may not be reachable at the Raft host. With TLS only a name: certificates seldom list IP addresses."""
+    host = config.kafka_host
+    if not config.cluster_enabled or is_wildcard(host) or host in (config.raft_host, host_of(config.advertised_raft_address)):
+        return ""
+    return "" if config.kafka_tls is not None and ip_of(host) is not None else host
+
+
+class ClientHosts:
+    """Hosts of `brokers`, as broker `node_id` reports them."""
+
+    __slots__ = ("_one_machine", "brokers")
+
+    def __init__(self, brokers: Mapping[int, BrokerImage], node_id: int) -> None:
+        self.brokers = brokers
+        machines = {host_of(one.raft_address) for one in brokers.values() if not one.host or one.node_id == node_id}
+        self._one_machine = node_id in brokers and len(machines) == 1
+
+    def of(self, broker: BrokerImage, used: str) -> str:
+        """`used`: the host to which the client has connected."""
+        if broker.host or self._one_machine:
+            return broker.host or used
+        host = host_of(broker.raft_address)
+        only_from_here = is_wildcard(host) or (is_loopback(host) and not is_loopback(used))
+        return used if only_from_here else host
