@@ -12,7 +12,7 @@ import os
 import socket
 import subprocess
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from hashlib import sha256
@@ -28,12 +28,17 @@ from admin_api.local_token import LocalToken
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
 from broker.node.refused import Refused
+from raft.address import host_of, join_address, split_address
 
 PATH = "/live"
 WAITING_MAX = 500
 """Connections that wait for the process. Further ones are refused."""
 SEND_S, STOP_S = 10.0, 2.0
 _ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+def _bound_ports(members: Iterable[Mapping[str, Any]]) -> dict[int, int]:
+    return {member["node_id"]: member["bound_kafka_port"] for member in members if "bound_kafka_port" in member}
 
 
 class LiveFeed:
@@ -84,13 +89,21 @@ class LiveFeed:
 
     def _brokers(self) -> Mapping[str, Any]:
         """How the process finds this broker and the others. Clients may use addresses that do not work between the nodes, as in containers."""
-        info = self._view.node_info()
-        host, _, port = info["listeners"]["kafka"].rpartition(":")
+        info, members = self._view.node_info(), self._view.members()
+        bound, port = split_address(info["listeners"]["kafka"])
+        host = _ANY.get(bound, bound)
+        hosts = {member["node_id"]: host_of(member["addr"]) for member in members if member["addr"]}
         if self._config.live_tls is not None:  # certificates contain the advertised names
-            own = next((member.get("advertised_host") for member in self._view.members() if member["node_id"] == info["node_id"]), None)
-            return {"kafka": f"{own or _ANY.get(host, host)}:{port}", "hosts": {}, "tls": asdict(self._config.live_tls)}
-        hosts = {member["node_id"]: member["addr"].rpartition(":")[0].strip("[]") for member in self._view.members() if member["addr"]}
-        return {"kafka": f"{_ANY.get(host, host)}:{port}", "hosts": hosts if host in _ANY else {}}
+            own: Mapping[str, Any] = next((member for member in members if member["node_id"] == info["node_id"]), {})
+            if own.get("advertised_host"):
+                host, port = own["advertised_host"], own["kafka_port"]
+            elif len(set(hosts.values())) > 1:
+                host = hosts.get(info["node_id"], host)
+            ports = _bound_ports(member for member in members if not member.get("advertised_host"))
+            return {"kafka": join_address(host, port), "hosts": {}, "ports": ports, "tls": asdict(self._config.live_tls)}
+        if bound not in _ANY:  # the brokers may not listen at their Raft hosts
+            hosts = {info["node_id"]: host}
+        return {"kafka": join_address(host, port), "hosts": hosts, "ports": _bound_ports(one for one in members if one["node_id"] in hosts)}
 
     def _send(self, message: bytes, descriptor: int) -> None:
         """Runs on a thread, one at a time: a process takes some milliseconds to start."""

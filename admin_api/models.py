@@ -127,6 +127,7 @@ class ClusterMember(BaseModel):
     unreachable_since: str | None = None
     reason: str | None = None
     kafka_port: int | None = None
+    bound_kafka_port: int | None = None
     admin_port: int | None = None
     advertised_host: str | None = None
     rack: str | None = None

@@ -73,7 +73,7 @@ class Handle:
 def _listen(host: str, port: int, flag: str) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return socket.create_server((host, port), family=family, backlog=128)
+        return socket.create_server((host, port), family=family, backlog=128, dualstack_ipv6=":" in host and socket.has_dualstack_ipv6())
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             text = f"Port {port} already in use, but needed for the admin interface; stop the process that uses it or choose another with {flag}"

@@ -25,6 +25,7 @@ from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exi
 from cli.keys import KEYS, WORKERS_MAX, Value
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
 from cli.worker_directories import check_volume, directory, run_directory, with_data
+from raft.address import join_address
 from supervisor.cluster import ChangeError
 from supervisor.load import ScalingRules
 from supervisor.memory import MemoryRules
@@ -69,9 +70,11 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
     snapshots = settings.text("cluster.storage.snapshot_dir")
     snapshot_dir = directory(Path(snapshots), number) if snapshots else data_dir / "snapshots"
     seeds = [str(seed) for seed in config.seeds]
-    own = f"{config.node_id}@{_address(advertised, config.raft_port)}"
+    own = f"{config.node_id}@{join_address(advertised, config.raft_port)}"
     changed: dict[str, Value] = {
         "kafka_port": port,
+        "advertised_host": config.advertised_host,
+        "advertised_port": _advertised_port(config, port),
         "shared_port": config.kafka_port,
         "admin_port": admin_port,
         "admin.socket": str(socket),
@@ -79,8 +82,8 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
         "workers.count": "1",
         "cluster.enabled": True,
         "cluster.worker": number,
-        "cluster.node_addr": _address(raft_host, raft_port),
-        "cluster.advertised_node_addr": _address(advertised, raft_port),
+        "cluster.node_addr": join_address(raft_host, raft_port),
+        "cluster.advertised_node_addr": join_address(advertised, raft_port),
         "cluster.seed_nodes": tuple(seeds or ([own] if number else [])),
         "cluster.storage.wal_dir": str(data_dir / "wal"),
         "cluster.storage.snapshot_dir": str(snapshot_dir),
@@ -94,8 +97,14 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
     return WorkerPlan(number, broker_id, port, socket, data_dir, command, _environment(settings, changed, kafka), outside)
 
 
-def _address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+def _advertised_port(config: NodeConfig, port: int) -> int:
+    """A port mapping moves the ports of all workers by the same distance as `kafka_port`. Raises ConfigError."""
+    if not config.advertised_port:
+        return 0
+    moved = port + config.advertised_port - config.kafka_port
+    if not 0 < moved <= 65_535:
+        raise ConfigError([f"the worker on port {port} would be advertised on port {moved}; change advertised_port or workers.first_port"])
+    return moved
 
 
 def _environment(settings: Settings, changed: Mapping[str, Value], kafka: Mapping[str, str]) -> dict[str, str]:

@@ -119,6 +119,7 @@ class Health:
             base.incarnation,
             base.store.flushed_number,
             tuple(self.local_tasks.states.values()),
+            bound_kafka_port=base.config.kafka_port,
         )
 
     def usual_time_ms(self) -> int:

@@ -49,6 +49,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     incarnation: int = 0
     flushed_number: int = 0
     tasks: tuple[TaskState, ...] = ()
+    bound_kafka_port: int = 0  # `__meta` has only the advertised one
 
 
 @dataclass(frozen=True, slots=True)

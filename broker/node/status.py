@@ -22,6 +22,7 @@ from broker.node.problems import UNHEALTHY, status_of, utc
 from broker.node.progress import Progress
 from broker.settings.live import security_protocol
 from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, revision, running
+from raft.address import join_address
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
@@ -119,6 +120,7 @@ class NodeView:
         learners = {node_of(replica) for replica in membership.learners} if membership is not None else set()
         known = {node_of(replica) for replica in membership.members} if membership is not None else set()
         leader, followers, reports = self._health.leader_id(), self._health.followers(), self._health.neighbours.reports()
+        bound = {number: one.report.bound_kafka_port for number, one in reports.items()} | {base.node_id: base.config.kafka_port}
         found = []
         for number in sorted(known | set(base.image().brokers) or {base.node_id}):
             state = "leader" if number == leader else "learner" if number in learners else "follower"
@@ -126,6 +128,8 @@ class NodeView:
             broker = base.image().brokers.get(number)
             if broker is not None:
                 member |= {"kafka_port": broker.port, "admin_port": broker.admin_port, "advertised_host": broker.host or None, "rack": broker.rack}
+                if bound.get(number, 0) not in (0, broker.port):
+                    member["bound_kafka_port"] = bound[number]
             follower = followers.get(number)
             if follower is not None:
                 member |= {"match_index": follower.match_index, "lag_entries": follower.lag_entries, "lag_ms": follower.lag_ms}
@@ -198,9 +202,9 @@ class NodeView:
             "incarnation": base.incarnation,
             "uptime_seconds": (base.clock.now_ms() - base.started_ms) // 1000,
             "listeners": {
-                "kafka": f"{config.kafka_host}:{config.kafka_port}",
-                "raft": f"{config.raft_host}:{config.raft_port}" if config.cluster_enabled else None,
-                "admin": f"{config.admin_host}:{config.admin_port}",
+                "kafka": join_address(config.kafka_host, config.kafka_port),
+                "raft": join_address(config.raft_host, config.raft_port) if config.cluster_enabled else None,
+                "admin": join_address(config.admin_host, config.admin_port),
             },
             "security_protocol": security_protocol(config, base.settings),
             "acls": acls_are_enforced(base.image()),

@@ -13,6 +13,7 @@ from broker.settings import StaticSettings, broker_settings
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
 from broker.settings.kept import stored_value
+from raft.address import join_address
 
 ALL_BROKERS = -1
 
@@ -25,8 +26,8 @@ def static_settings(config: NodeConfig) -> StaticSettings:
     for name in ("log.dir", "log.dirs"):
         settings.configure(name, str(config.data_dir))
     protocol = security_protocol(config, settings)
-    settings.configure("listeners", (f"{protocol}://{config.kafka_host}:{config.kafka_port}",))
-    settings.configure("advertised.listeners", (f"{protocol}://{config.advertised_host}:{config.kafka_port}",))
+    settings.configure("listeners", (f"{protocol}://{join_address(config.kafka_host, config.kafka_port)}",))
+    settings.configure("advertised.listeners", (f"{protocol}://{join_address(config.advertised_host, config.advertised_port or config.kafka_port)}",))
     return settings
 
 

@@ -21,6 +21,7 @@ from cli.output import discard_output
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
     from cli.kafka.client import Client
+    from cli.kafka.login import Access
 
 LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
 """The nodes of `chronik-server dev`; the first one alone is the default port of any broker."""
@@ -104,6 +105,12 @@ class Session:
         except ValueError as error:
             raise usage(f"--bootstrap-server: {error}") from error
 
+    def access(self) -> Access:
+        """Login and TLS for Kafka connections. May ask for a password."""
+        from cli.ctl.access import access_of
+
+        return access_of(**self._access)
+
     def admin(self, timeout_s: float | None = None) -> Admin:
         """The client of the admin API. With `timeout_s`, another one, which uses this time instead of --timeout."""
         from cli.ctl.admin import Admin
@@ -144,6 +151,8 @@ BOTH = (KAFKA[0], *_ACCESS, _parameter("admin", AdminFlag, None), *_COMMON)
 """Flags of commands that speak the Kafka protocol, and show more of Chronik clusters."""
 ADMIN = (_parameter("admin", AdminFlag, None), *_COMMON)
 """Flags of commands that use the admin API."""
+ADMIN_ACCESS = (*_ACCESS, *ADMIN)
+"""Flags of commands that connect to the brokers that the admin API names."""
 ADMIN_TOKEN = (_parameter("token", TokenFlag, None), *ADMIN)
 WATCH = _parameter("watch", WatchFlag, False)
 ADMIN_READ = (WATCH, *ADMIN)
@@ -238,6 +247,7 @@ def pairs(items: list[str] | None, flag: str) -> dict[str, str]:
 
 __all__ = [
     "ADMIN",
+    "ADMIN_ACCESS",
     "ADMIN_CHANGE",
     "ADMIN_READ",
     "ADMIN_TOKEN",

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from cli.ctl.command import ADMIN, Answer, CommandError, Exit, Session, command
+from cli.ctl.command import ADMIN_ACCESS, Answer, CommandError, Exit, Session, command
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.ctl.quantiles import percentiles
 from cli.ctl.times import duration
@@ -20,7 +20,7 @@ SLOW_FLUSH_MS = 20
 
 def add_to(app: typer.Typer) -> None:
     """Add the command to the top level."""
-    command(app, "doctor", ADMIN)(doctor)
+    command(app, "doctor", ADMIN_ACCESS)(doctor)
 
 
 def doctor(
@@ -35,6 +35,7 @@ def doctor(
     Checks configuration, names, ports, clock, disk and limits. Run it on the machine of a node: elsewhere it can check only the connections. Exit
     code 1 if there is a problem.
     """
+    from cli.ctl.doctor_addresses import check_advertised
     from cli.ctl.machine import check_clock, check_data_directory, check_open_files, runs_here
 
     findings = [*_configuration(config)]
@@ -48,7 +49,7 @@ def doctor(
     else:
         findings += _health(admin.ask("/health").data)
         findings += _names_and_ports(members)
-        findings += _advertised(members)
+        findings += check_advertised(info, members, session.access, session.timeout_s)
         findings += _versions(members)
         findings += _flushes(admin.metrics())
         if runs_here(info):
@@ -143,18 +144,6 @@ def _connections(member: Mapping[str, Any], alone: bool) -> Iterator[Finding]:
     ):
         if port:
             yield check_connection(name, f"{address}:{port}", what, f"start the node, or open port {port} in its firewall")
-
-
-def _advertised(members: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Clients connect to the advertised host: one that means "this machine" works for nobody else."""
-    from cli.ctl.machine import is_loopback
-
-    remote = any(not is_loopback(one["addr"].rpartition(":")[0]) for one in members)
-    for member in members:
-        host = member.get("advertised_host")
-        if host and remote and is_loopback(host):
-            text = f"node {member['node_id']} tells clients to connect to {host}, which is their own machine"
-            yield Finding("advertised", PROBLEM, text, "set advertised_host in its chronik.toml to a name that clients can resolve")
 
 
 def _versions(members: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -37,14 +37,20 @@ def parse_servers(text: str) -> list[tuple[str, int]]:
 
 
 class Client:
-    """A context manager. `seconds` limits each response, and the retries of one request. `hosts`: of brokers, by node id, instead of those that they
-    advertise."""
+    """A context manager. `seconds` limits each response, and the retries of one request. `hosts`, `ports`: of brokers, by node id, instead of those
+    that they advertise."""
 
     def __init__(
-        self, servers: Sequence[tuple[str, int]], seconds: float = 10.0, hosts: Mapping[int, str] | None = None, access: Access = OPEN
+        self,
+        servers: Sequence[tuple[str, int]],
+        seconds: float = 10.0,
+        hosts: Mapping[int, str] | None = None,
+        access: Access = OPEN,
+        ports: Mapping[int, int] | None = None,
     ) -> None:
         self._servers = list(servers)
         self._hosts = hosts or {}
+        self._ports = ports or {}
         self._access = access
         self.seconds = seconds
         self._connections: dict[tuple[str, int], Connection] = {}
@@ -58,6 +64,9 @@ class Client:
         return max(1, int(self.seconds * 900))
 
     # -- connections ----------------------------------------------------------------------------------------------
+
+    def _address(self, node_id: int, host: str, port: int) -> tuple[str, int]:
+        return self._hosts.get(node_id, host), self._ports.get(node_id, port)
 
     def _connect(self, address: tuple[str, int]) -> Connection:
         found = self._connections.get(address)
@@ -138,7 +147,7 @@ class Client:
         names = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
         request = MetadataRequest(topics=names, allow_auto_topic_creation=False)
         found = self.retry(lambda: self.any().ask(request, MetadataResponse, TOPIC_NAMES_VERSION))
-        self.brokers = {broker.node_id: (self._hosts.get(broker.node_id, broker.host), broker.port) for broker in found.brokers}
+        self.brokers = {broker.node_id: self._address(broker.node_id, broker.host, broker.port) for broker in found.brokers}
         self.cluster_id = found.cluster_id
         return found
 
@@ -164,4 +173,4 @@ class Client:
         request = find_coordinator.FindCoordinatorRequest(key=group, key_type=0)
         found = self.any().ask(request, find_coordinator.FindCoordinatorResponse, 3)
         check(found.error_code, f"coordinator of group {group}", found.error_message)
-        return self._connect((found.host, found.port))
+        return self._connect(self._address(found.node_id, found.host, found.port))

@@ -44,6 +44,14 @@ def test_workers_of_a_cluster_join_by_its_seeds(tmp_path: Path) -> None:
     assert all([str(seed) for seed in config.seeds] == seeds for config in configs)
 
 
+def test_each_worker_has_its_own_advertised_port(tmp_path: Path) -> None:
+    planned = workers.plans(settings(tmp_path, advertised_host="public", advertised_port=30092), 2)
+    configs = [node_config(load({}, {n: v for n, v in plan.environment.items() if n.startswith("CHRONIK_")}, None)) for plan in planned]
+    assert [(config.advertised_host, config.advertised_port) for config in configs] == [("public", 30192), ("public", 30195)]
+    with pytest.raises(workers.ConfigError, match="65600"):
+        workers.plans(settings(tmp_path, advertised_port=65500), 2)
+
+
 def test_workers_with_data_run_even_if_fewer_are_configured(tmp_path: Path) -> None:
     one = settings(tmp_path)
     assert not has_workers(one, node_config(one))
