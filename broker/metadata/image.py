@@ -134,13 +134,6 @@ class MetadataImage:
         found = self.topics.get(topic)
         return found.partitions[partition] if found is not None and 0 <= partition < len(found.partitions) else None
 
-    def kept_partition(self, topic: str, partition: int) -> PartitionImage | None:
-        """The same, or if there is no such topic, the partition of the one that was deleted last and can be restored."""
-        if topic in self.topics:
-            return self.partition(topic, partition)
-        found = [one.topic for one in self.trash.values() if one.topic.name == topic]
-        return found[-1].partitions[partition] if found and 0 <= partition < len(found[-1].partitions) else None
-
     def partition_by_id(self, group: GroupId) -> PartitionImage | None:
         found, partition = self.topics_by_id.get(group[:16]), int.from_bytes(group[16:], "big")
         return found.partitions[partition] if found is not None and partition < len(found.partitions) else None

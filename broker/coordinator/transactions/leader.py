@@ -115,8 +115,19 @@ class Leader:
         machine = self.machine
         idle_since_ms = self._wall_time_ms() - expiration_ms
         idle = [t.transactional_id for t in machine.transactions.values() if t.state in IDLE and t.updated_ms < idle_since_ms]
-        for name in idle[:EXPIRED_AT_ONCE]:
-            machine.shard.submit(name, partial(machine.expire, name, idle_since_ms), lambda done: None, partial(_not_changed, name))
+        self._expire_next(idle, idle_since_ms)
+
+    def _expire_next(self, idle: list[str], idle_since_ms: int) -> None:
+        """Delete some of `idle`, and the next ones when the last of these is gone. After an error, the next `expire` finds the rest."""
+        machine, names = self.machine, idle[-EXPIRED_AT_ONCE:]
+        del idle[-EXPIRED_AT_ONCE:]
+
+        def done(name: str, _: bool) -> None:
+            if idle and name == names[-1]:
+                self._clock.call_soon(partial(self._expire_next, idle, idle_since_ms))
+
+        for name in names:
+            machine.shard.submit(name, partial(machine.expire, name, idle_since_ms), partial(done, name), partial(_not_changed, name))
 
 
 def _call_all(waiting: list[Callable[[], None]]) -> None:

@@ -2,6 +2,9 @@
 
 The sender retries until every partition has its marker: a partition without one would block its read_committed consumers forever. One request per
 node is in flight. The receiver appends the markers and responds when they are committed. Loop thread only; no asyncio.
+
+A transaction names its partitions by topic name. Deleted topics that can be restored may share that name, so each of them gets the marker too: a
+transaction that stayed open there would be ended by the producer's next marker. A marker without a transaction has no effect.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import AppendResult
 from broker.records.control import Marker
+from broker.settings.broker import KEEP_DELETED
 from raft.api import Clock
 from wal.entry import GroupId
 
@@ -39,10 +43,13 @@ MARKERS_PER_REQUEST = 1_000
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 20, 1_000
 ANSWER_MS_MAX = 500
 """Time limit of a response. Markers that are not committed by then are requested again, so that a slow partition does not delay the others."""
+CLOCK_SKEW_MS = 5_000
+"""A transaction that began this long after a topic was deleted does not wait for that topic's partitions if they are unavailable."""
 
 
 class SenderParts(NamedTuple):
-    """Services that the sender uses. `topic_exists(name, done)` asks the controller: True, False, or None if it did not respond."""
+    """Services that the sender uses. `topic_exists(name, done)` asks the controller: True, False, or None if it did not respond. After a response,
+    `image` is as new as the controller's."""
 
     clock: Clock
     leaders: LeaderTable
@@ -52,16 +59,21 @@ class SenderParts(NamedTuple):
 
 
 class MarkerJob:
-    """All markers of one decision. `remaining`: partitions that have not confirmed theirs. `done` is called when none remains, unless `cancelled`."""
+    """All markers of one decision. `remaining`: partitions that have not confirmed theirs. `done` is called when none remains, unless `cancelled`.
 
-    __slots__ = ("cancelled", "coordinator_epoch", "done", "remaining", "transaction")
+    `served`: groups that need nothing more. `checked`: topics that the controller was asked about. `warned`: about a deleted topic.
+    """
+
+    __slots__ = ("cancelled", "checked", "coordinator_epoch", "done", "remaining", "served", "transaction", "warned")
 
     def __init__(self, transaction: Transaction, coordinator_epoch: int, done: Callable[[], None]) -> None:
         self.transaction = transaction
         self.coordinator_epoch = coordinator_epoch
         self.remaining = set(transaction.partitions)
         self.done = done
-        self.cancelled = False
+        self.cancelled = self.warned = False
+        self.served: set[GroupId] = set()
+        self.checked: set[str] = set()
 
     def item(self, group: GroupId, leader_epoch: int) -> MarkerItem:
         decided = self.transaction
@@ -70,6 +82,14 @@ class MarkerJob:
 
 
 _Delivery = tuple[MarkerJob, TopicPartition]
+
+
+class _Target(NamedTuple):
+    """A group that gets a marker. One that is not `required` gets a single attempt."""
+
+    group: GroupId
+    required: bool = True
+    deleted: bool = False
 
 
 class MarkerSender:
@@ -95,17 +115,36 @@ class MarkerSender:
         for partition in sorted(job.remaining):
             self._route((job, partition))
 
+    def _targets(self, delivery: _Delivery) -> list[_Target]:
+        """The groups of this name that still lack the marker, that of the existing topic first."""
+        job, (topic, partition) = delivery
+        image = self._parts.image()
+        present = image.partition(topic, partition)
+        found = [] if present is None else [_Target(present.group_id)]
+        for one in image.trash.values():
+            if one.topic.name == topic and 0 <= partition < len(one.topic.partitions):
+                was_open = job.transaction.started_ms <= one.deleted_ms + CLOCK_SKEW_MS
+                found.append(_Target(one.topic.partitions[partition].group_id, was_open, deleted=True))
+        return [one for one in found if one.group not in job.served and (one.required or self._parts.leaders.leader_of(one.group)[0] >= 0)]
+
     def _route(self, delivery: _Delivery) -> None:
         job, (topic, partition) = delivery
         if job.cancelled:
             return
-        metadata = self._parts.image()
-        image = metadata.kept_partition(topic, partition)  # a deleted topic may be restored
-        node, _ = self._parts.leaders.leader_of(image.group_id) if image is not None else (-1, -1)
-        if node < 0 and metadata.partition(topic, partition) is None:
-            self._check_topic(topic, delivery)
+        targets = self._targets(delivery)
+        if not targets:
+            if topic in job.checked or self._parts.image().partition(topic, partition) is not None:
+                job.remaining.discard((topic, partition))
+                self._maybe_done(job)
+            else:
+                self._check_topic(topic, delivery)
             return
+        node, _ = self._parts.leaders.leader_of(targets[0].group)
         if node < 0:
+            if targets[0].deleted and not job.warned:
+                job.warned = True
+                text = "%.200s: the transaction waits for a leader of the deleted partition %s-%d; start its nodes, or lower %s to delete its data"
+                log.warning(text, job.transaction.transactional_id, topic, partition, KEEP_DELETED)
             self._retry_later(delivery)
             return
         self._queues.setdefault(node, deque()).append(delivery)
@@ -122,21 +161,20 @@ class MarkerSender:
         queue = self._queues.get(node)
         if not queue or node in self._busy:
             return
-        taken: list[_Delivery] = []
+        taken: list[tuple[_Delivery, _Target]] = []
         items: list[MarkerItem] = []
         moved: list[_Delivery] = []
         while queue and len(taken) < MARKERS_PER_REQUEST:
             delivery = queue.popleft()
-            job, (topic, partition) = delivery
-            image = self._parts.image().kept_partition(topic, partition)
-            leader, term = self._parts.leaders.leader_of(image.group_id) if image is not None else (-1, -1)
+            job, targets = delivery[0], self._targets(delivery)
+            leader, term = self._parts.leaders.leader_of(targets[0].group) if targets else (-1, -1)
             if job.cancelled:
                 continue
-            if image is None or leader != node:
+            if leader != node:
                 moved.append(delivery)
                 continue
-            taken.append(delivery)
-            items.append(job.item(image.group_id, term))
+            taken.append((delivery, targets[0]))
+            items.append(job.item(targets[0].group, term))
         if not queue:
             del self._queues[node]
         for delivery in moved:
@@ -148,14 +186,14 @@ class MarkerSender:
         payload = encode_markers(MarkerRequest(self._incarnation, self._sequence, items))
         self._parts.send(node, METHOD_MARKERS, payload, partial(self._answered, node, taken))
 
-    def _answered(self, node: int, taken: list[_Delivery], payload: bytes | None) -> None:
+    def _answered(self, node: int, taken: list[tuple[_Delivery, _Target]], payload: bytes | None) -> None:
         self._busy.discard(node)
         errors = decode_errors(payload, len(taken))
-        for place, delivery in enumerate(taken):
-            self._settle(delivery, ErrorCode.NETWORK_EXCEPTION if errors is None else errors[place])
+        for place, (delivery, target) in enumerate(taken):
+            self._settle(delivery, target, ErrorCode.NETWORK_EXCEPTION if errors is None else errors[place])
         self._pump(node)
 
-    def _settle(self, delivery: _Delivery, error: int) -> None:
+    def _settle(self, delivery: _Delivery, target: _Target, error: int) -> None:
         job, partition = delivery
         if job.cancelled:
             return
@@ -176,12 +214,12 @@ class MarkerSender:
                 *partition,
                 job.transaction.epoch,
             )
-        elif error:
+        elif error and target.required:
             self._retry_later(delivery)
             return
         self._backoff_ms = BACKOFF_MS_MIN
-        job.remaining.discard(partition)
-        self._maybe_done(job)
+        job.served.add(target.group)
+        self._route(delivery)
 
     def _maybe_done(self, job: MarkerJob) -> None:
         if not job.remaining and not job.cancelled:
@@ -216,15 +254,12 @@ class MarkerSender:
 
     def _topic_checked(self, topic: str, exists: bool | None) -> None:
         deliveries = self._asking.pop(topic, ())
-        if exists is False:
-            log.info("%s was deleted; %d markers of transactions are not needed", topic, len(deliveries))
         for delivery in deliveries:
-            job, partition = delivery
-            if exists is not False:
+            if exists is None:
                 self._retry_later(delivery)
-            elif not job.cancelled:
-                job.remaining.discard(partition)
-                self._maybe_done(job)
+            else:
+                delivery[0].checked.add(topic)
+                self._route(delivery)
 
 
 class MarkerPartition(Protocol):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -239,20 +240,64 @@ def test_a_transaction_ends_in_a_deleted_topic_so_that_it_can_be_restored(commit
     assert world.visible(0) == (["a/0"] if commit else [])
 
 
-def test_a_deleted_partition_without_a_leader_does_not_delay_a_transaction() -> None:
+def state_of(world: World) -> TransactionState:
+    (machine,) = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader].coordinators.leading()
+    return machine.transactions["tx"].state
+
+
+def create_again(world: World, deleted_ms: int | None) -> None:
+    """Replace the topic by one of a single partition, whose log is that of account 1. `deleted_ms` None: the old one cannot be restored."""
+    old = world.image.topics[DATA]
+    trash = {} if deleted_ms is None else {old.topic_id: TrashedTopic(old, deleted_ms)}
+    world.image = replace(world.image, topics={**world.image.topics, DATA: replace(old, partitions=old.partitions[1:])}, trash=trash)
+    world.exists = True
+
+
+@pytest.mark.parametrize("commit", [True, False])
+@pytest.mark.parametrize("leaderless", [True, False])
+def test_a_transaction_ends_in_a_deleted_topic_whose_name_is_used_again(commit: bool, leaderless: bool) -> None:
     world = World(5, bumps=True, loss=0)
-    world.exists = False
     client = Client(world)
     client.init()
     client.produce(0, "a/0")
-    topics = {TRANSACTIONS_TOPIC: world.image.topics[TRANSACTIONS_TOPIC]}
-    world.image = MetadataImage(version=2, topics=topics, trash={IDS[DATA]: TrashedTopic(world.image.topics[DATA], 1)})
-    world.replicated[DATA, 0].leader = 0
+    image, one = world.image, world.replicated[DATA, 0]
+    create_again(world, world.clock.now_ms())
+    leader, one.leader = one.leader, 0 if leaderless else one.leader
+    client.end(commit)
+    world.clock.advance(5_000)
+    one.leader = leader
+    world.clock.advance(5_000)
+    world.image = image
+    client.produce(0, "b/0")
+    client.end(not commit)
+    world.clock.advance(5_000)
+    world.check()
+    assert world.visible(0) == ["a/0" if commit else "b/0"]
+
+
+def test_a_transaction_ends_when_its_topic_is_created_again_with_fewer_partitions() -> None:
+    world = World(5, bumps=True, loss=0)
+    client = Client(world)
+    client.init()
+    client.produce(1, "a/1")
+    create_again(world, None)
     client.end(commit=True)
     world.clock.advance(5_000)
-    one = world.replicated[TRANSACTIONS_TOPIC, 0]
-    (machine,) = world.services[one.leader].coordinators.leading()
-    assert machine.transactions["tx"].state is TransactionState.COMPLETE_COMMIT
+    assert state_of(world) is TransactionState.COMPLETE_COMMIT
+
+
+def test_all_idle_transactional_ids_expire_in_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("broker.coordinator.transactions.leader.EXPIRED_AT_ONCE", 3)
+    world = World(6, bumps=True, loss=0)
+    service = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader]
+    for number in range(10):
+        service.init_producer(str(number), 60_000, None, lambda answer: None)
+    world.clock.advance(2_000)
+    (machine,) = service.coordinators.leading()
+    assert len(machine.transactions) == 10
+    service._leader_of(machine).expire(1_000)
+    world.clock.advance(1_000)
+    assert not machine.transactions
 
 
 def test_idle_transactional_id_expires() -> None:
@@ -340,19 +385,17 @@ def test_a_transaction_ends_in_a_deleted_topic_that_can_be_restored() -> None:
     assert world.visible(0) == ["a/0"] and world.visible(1) == ["a/1"]
 
 
-def test_a_deleted_topic_without_leader_does_not_delay_transactions() -> None:
+def test_a_deleted_topic_without_leader_does_not_delay_later_transactions() -> None:
     world = World(5, bumps=True, loss=0)
+    create_again(world, world.clock.now_ms())
+    world.replicated[DATA, 0].leader = 0
+    world.clock.advance(10_000)
     client = Client(world)
     client.init()
-    client.produce(0, "a/0")
-    topics = {TRANSACTIONS_TOPIC: world.image.topics[TRANSACTIONS_TOPIC]}
-    world.image = MetadataImage(version=2, topics=topics, trash={IDS[DATA]: TrashedTopic(world.image.topics[DATA], 1)})
-    world.exists = False
-    world.replicated[DATA, 0].leader = 0
+    client.add(0)
     client.end(commit=True)
-    world.clock.advance(5_000)
-    (machine,) = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader].coordinators.leading()
-    assert machine.transactions["tx"].state is TransactionState.COMPLETE_COMMIT
+    world.clock.advance(100)
+    assert state_of(world) is TransactionState.COMPLETE_COMMIT
 
 
 def test_large_transactions_time_out_in_turns_and_log_little(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
