@@ -51,6 +51,12 @@ class Observer(Protocol):
     def on_leadership(self, leading: bool) -> None:
         """True: everything earlier is applied and appends are possible. False: called before waiting appends fail."""
 
+    def renew(self, offset: int, done: Callable[[bool], None]) -> None:
+        """On the leader: append the live records below `offset` again, so that readers find them after a deletion. Calls done(success) once."""
+
+    def may_trim(self) -> bool:
+        """Whether as much was written since the last `renew` as that has copied. Until then, no further segments are deleted."""
+
     def capture(self) -> bytes: ...
 
     def restore(self, data: bytes) -> None:

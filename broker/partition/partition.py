@@ -16,12 +16,13 @@ from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.isr import members
 from broker.partition.lookup import OffsetSearch
-from broker.partition.observer import APPLY_BYTES, join_state, split_state
+from broker.partition.observer import APPLY_BYTES, Observer, join_state, split_state
 from broker.partition.preparing import Preparer
 from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, ProducerTable
 from broker.partition.reading import Reader
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.state import LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
+from broker.partition.transactions import TransactionIndex
 from broker.partition.verification import Then, TransactionGate, Verification, produce_error
 from broker.partition.waiters import FetchWaiters
 from broker.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, stored_batches
@@ -121,6 +122,10 @@ class Partition:
     def observed(self) -> bool:
         """Whether a coordinator keeps its state in this partition."""
         return self._observer is not None
+
+    @property
+    def observer(self) -> Observer | None:
+        return self._observer
 
     @property
     def high_watermark(self) -> int:
@@ -246,7 +251,8 @@ class Partition:
 
     def _start_segment(self) -> bool:
         """Begin a new segment after the last applied entry. False: after a restart, that entry may be in the middle of a segment."""
-        state = self.capture()
+        # The state serves a log that begins here, which has no record of the transactions that were aborted so far.
+        state = AppliedState(self._applied_index, self._encode(TransactionIndex()))
         self._rolling.begun(len(state.data))
         if not self._group.log.start_segment(state):
             return False
@@ -304,6 +310,9 @@ class Partition:
         return self._captured
 
     def snapshot(self) -> bytes:
+        return self._encode(self._producers.transactions)
+
+    def _encode(self, transactions: TransactionIndex) -> bytes:
         marks = self._marks
         own = self._encoder.encode(
             PartitionState(
@@ -312,7 +321,7 @@ class Partition:
                 self._max_timestamp,
                 self._max_timestamp_offset,
                 self._producers.applied,
-                self._producers.transactions,
+                transactions,
             )
         )
         return own if self._observer is None else join_state(own, self._observer.capture())

@@ -14,6 +14,7 @@ from functools import partial
 
 from broker.errors import ErrorCode
 from broker.partition.cleaning.scope import dirty_ratio
+from broker.partition.observer import Observer
 from broker.partition.partition import Partition
 from broker.partition.retention import Deletion, expired, superseded
 from wal.api import SegmentSummary
@@ -133,17 +134,34 @@ class Retention:
             return
         start, end, config = partition.log_start_offset, partition.high_watermark, partition.config
         found: Deletion | None = None
-        if partition.observed:
-            found = superseded(segments, start, end)
+        if partition.observer is not None:
+            self._renew(partition, partition.observer, superseded(segments, start, end) if partition.observer.may_trim() else None)
         elif config.deletes:
             found = expired(segments, start, end, config, self._wall_time_ms())
         if found is not None:
+            self._propose(partition, found)
+
+    def _renew(self, partition: Partition, observer: Observer, deletion: Deletion | None) -> None:
+        """Let a coordinator copy its live records out of the segments, then delete these. Without a deletion, it restores records that are missing:
+        those that an open transaction has held back, or that an earlier release has deleted."""
+
+        def renewed(ok: bool) -> None:
+            self._proposed.discard(partition.group_id)
+            if ok and deletion is not None:
+                self._propose(partition, deletion)
+
+        offset = partition.log_start_offset if deletion is None else deletion.offset
+        if offset:
             self._proposed.add(partition.group_id)
-            try:
-                partition.advance_log_start(found.offset, partial(self._on_deleted, partition, found, start))
-            except Exception:
-                self._proposed.discard(partition.group_id)
-                raise
+            observer.renew(offset, renewed)
+
+    def _propose(self, partition: Partition, deletion: Deletion) -> None:
+        self._proposed.add(partition.group_id)
+        try:
+            partition.advance_log_start(deletion.offset, partial(self._on_deleted, partition, deletion, partition.log_start_offset))
+        except Exception:
+            self._proposed.discard(partition.group_id)
+            raise
 
     def _on_deleted(self, partition: Partition, deletion: Deletion, start: int, error: ErrorCode, log_start_offset: int) -> None:
         self._proposed.discard(partition.group_id)

@@ -22,7 +22,7 @@ from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer
 from broker.coordinator.groups.records import StoredGroup
 from broker.coordinator.groups.responses import Responses
 from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
-from broker.coordinator.runtime.machine import Applied, Outcome
+from broker.coordinator.runtime.machine import Applied, Outcome, Write
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.errors import ErrorCode, KafkaError
@@ -40,7 +40,7 @@ BACKGROUND_WAITS_MAX = 50
 """How often work on all groups waits for room in the backlog. Meanwhile it keeps a list of their ids."""
 WARN_EVERY_MS = 60_000
 STATE_BYTES_MAX = 24 * 1024 * 1024
-"""Size of a partition's state from which on no new offsets are accepted. Replicas cannot be rebuilt with more than 32 MiB."""
+"""Size of a partition's state from which on no new offsets are accepted. Nodes of earlier releases cannot install more than 32 MiB."""
 USUAL_NAME_BYTES, USUAL_MEMBER_BYTES = 100, 4_000
 """Known groups within these sizes can rebalance while the stored state is at its limit."""
 TIMER_RETRY_MS = 200
@@ -127,6 +127,12 @@ class GroupsMachine:
 
     def replay_marker(self, producer_id: int, producer_epoch: int, committed: bool) -> None:
         self.state.replay_marker(producer_id, committed)
+
+    def stored_keys(self) -> list[str]:
+        return list(self.state.entries)
+
+    def records_below(self, key: str, offset: int) -> Iterator[Write | None]:
+        return self.state.records_below(key, offset)
 
     def capture(self) -> bytes:
         return self.state.capture()

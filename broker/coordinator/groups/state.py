@@ -22,8 +22,10 @@ from broker.coordinator.groups.records import (
     decode_group,
     decode_key,
     decode_offset,
+    group_record,
+    offset_record,
 )
-from broker.coordinator.runtime.machine import Applied
+from broker.coordinator.runtime.machine import Applied, Write
 from broker.memory import text_bytes
 from wal.errors import DamageError
 
@@ -60,10 +62,11 @@ class GroupEntry:
     """One group. `group`: its last completed rebalance, None if it only commits offsets. `offsets`: by topic and partition. `pending`: offsets of
     open transactions, by producer id. Invariants: no inner dict is empty; `size_bytes` = size of all of them in the captured state."""
 
-    __slots__ = ("encoded", "group", "offsets", "pending", "size_bytes")
+    __slots__ = ("encoded", "group", "group_offset", "offsets", "pending", "size_bytes")
 
     def __init__(self) -> None:
         self.group: StoredGroup | None = None
+        self.group_offset = -1  # of the record of `group`; not captured, so -1 after `restore`
         self.offsets: dict[str, dict[int, StoredOffset]] = {}
         self.size_bytes = 0
         self.pending: dict[int, dict[tuple[str, int], StoredOffset]] = {}
@@ -147,7 +150,7 @@ class GroupsState:
             if isinstance(key, OffsetKey):
                 self._replay_offset(key, record)
             elif isinstance(key, GroupKey):
-                self._replay_group(key.group, None if record.value is None else decode_group(record.value))
+                self._replay_group(key.group, None if record.value is None else decode_group(record.value), record.offset)
         except RecordFormatError as error:
             log.error("__consumer_offsets: skipping the record at offset %d: %s", record.offset, error)
 
@@ -159,6 +162,19 @@ class GroupsState:
     def pending_counts(self, producer_id: int) -> list[int]:
         """How many offsets the producer's open transaction has in each of its groups."""
         return [len(self.entries[group_id].pending[producer_id]) for group_id in self._writers.get(producer_id, ())]
+
+    def records_below(self, group_id: str, offset: int) -> Iterator[Write | None]:
+        """See `Machine`. An offset that an open transaction is about to replace is left out: as the later record, its copy would win."""
+        entry = self.entries.get(group_id)
+        if entry is None:
+            return
+        if entry.group is not None and entry.group_offset < offset:
+            yield group_record(group_id, entry.group)
+        for topic in list(entry.offsets):
+            for partition in list(entry.offsets[topic]):
+                value = entry.offsets[topic][partition]
+                is_old = value.record_offset < offset and not entry.is_pending(topic, partition)
+                yield offset_record(OffsetKey(group_id, topic, partition), value) if is_old else None
 
     def _begin(self, group_id: str) -> GroupEntry:
         entry = self.entries.get(group_id)
@@ -175,8 +191,9 @@ class GroupsState:
             self.size_bytes -= text_bytes(group_id)
             del self.entries[group_id]
 
-    def _replay_group(self, group_id: str, group: StoredGroup | None) -> None:
+    def _replay_group(self, group_id: str, group: StoredGroup | None, offset: int) -> None:
         entry = self._begin(group_id)
+        entry.group_offset = offset
         entry.set_group(group)
         self._end(group_id, entry)
 

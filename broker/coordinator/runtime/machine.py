@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from broker.errors import KafkaError
@@ -22,6 +22,10 @@ class Write(NamedTuple):
     key: bytes
     value: bytes | None
     headers: Sequence[tuple[str, bytes | None]] = ()
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.key) + len(self.value or b"")
 
 
 class Outcome(NamedTuple, Generic[R]):
@@ -68,6 +72,15 @@ class Machine(Protocol):
 
     def replay_marker(self, producer_id: int, producer_epoch: int, committed: bool) -> None:
         """End the producer's transaction on this partition."""
+
+    def stored_keys(self) -> list[str]:
+        """Return a new list of the groups or transactional ids in the state."""
+
+    def records_below(self, key: str, offset: int) -> Iterator[Write | None]:
+        """For each live record of `key`, yield a copy if it may lie below `offset`, else None. Replaying a copy changes nothing that clients see.
+
+        The result may be read in several turns of the event loop, between which only markers and the copies are replayed for `key`.
+        """
 
     def capture(self) -> bytes:
         """Return the whole state for a snapshot. Cheap when little has changed."""

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from broker.coordinator.runtime.backlog import Backlog, operation_bytes
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
+from broker.coordinator.runtime.renewal import Renewal
 from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult
 from broker.partition.observer import ObservedLog
@@ -95,10 +96,12 @@ class Shard:
         "_locks",
         "_log",
         "_paused",
+        "_renew_at_bytes",
         "_resuming",
         "_scheduled",
         "_timer_set",
         "_wall_time_ms",
+        "_written_bytes",
         "backlog",
         "coming_bytes",
         "index",
@@ -119,6 +122,7 @@ class Shard:
         self._in_flight: list[_Gathered] = []
         self._paused: deque[_Gathered] = deque()
         self._scheduled = self._resuming = self._timer_set = False
+        self._written_bytes = self._renew_at_bytes = 0
 
     def attach(self, log: ObservedLog) -> None:
         self._log = log
@@ -178,6 +182,19 @@ class Shard:
     def restore(self, data: bytes) -> None:
         self.machine.restore(data)
 
+    def may_trim(self) -> bool:
+        """See `Observer`. Without this limit, copies that fill whole segments would be copied for ever."""
+        return self._written_bytes >= self._renew_at_bytes
+
+    def renew(self, offset: int, done: Callable[[bool], None]) -> None:
+        def ended(ok: bool) -> None:
+            if ok and renewal.written_bytes:
+                self._renew_at_bytes = self._written_bytes + renewal.written_bytes
+            done(ok)
+
+        renewal = Renewal(self.machine, self.submit, self._clock, offset, ended)
+        renewal.run()
+
     def refusal(self) -> ErrorCode:
         """Return NONE if this shard may respond, NOT_COORDINATOR (the client must find the coordinator again) or COORDINATOR_LOAD_IN_PROGRESS
         (retry)."""
@@ -235,6 +252,7 @@ class Shard:
             return
         self.backlog.memory.add(operation.size_bytes + size)
         self.coming_bytes += outcome.growth_bytes
+        self._written_bytes += size
         lock.writing += 1
         lock.exclusive = not operation.shared or outcome.exclusive
         if outcome.records:

@@ -7,7 +7,7 @@ epoch, so that a late write cannot enter the next transaction. Pure: time and ne
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -51,8 +51,8 @@ class ProducerIdNeededError(KafkaError):
 
 STATE_BYTES_MAX = 24 * 1024 * 1024
 OPEN_BYTES_MAX = 28 * 1024 * 1024
-"""Sizes of a partition's state from which on it accepts no new transactional ids, and no partitions in transactions. Replicas cannot be rebuilt with
-more than 32 MiB."""
+"""Sizes of a partition's state from which on it accepts no new transactional ids, and no partitions in transactions. Nodes of earlier releases
+cannot install more than 32 MiB."""
 
 Changed = Callable[[Transaction], None]
 _state_decoder = msgspec.msgpack.Decoder(list[tuple[str, bytes]])
@@ -77,6 +77,7 @@ class TransactionMachine:
         "_captured",
         "_changed",
         "_leading",
+        "_offsets",
         "_on_depose",
         "_on_lead",
         "_values",
@@ -94,6 +95,7 @@ class TransactionMachine:
         self.transactions: dict[str, Transaction] = {}
         self.term = 0
         self._values: dict[str, bytes] = {}
+        self._offsets: dict[str, int] = {}  # of the records that were replayed since `restore`
         self.size_bytes = self.memory_bytes = 0
         self.has_room: Callable[[bool], bool] = lambda new: True
         self._captured: bytes | None = None
@@ -118,11 +120,13 @@ class TransactionMachine:
         if record.value is None:
             self.transactions.pop(transactional_id, None)
             self._values.pop(transactional_id, None)
+            self._offsets.pop(transactional_id, None)
             return
         value = bytes(record.value)
         transaction = decode_value(transactional_id, value)
         self.transactions[transactional_id] = transaction
         self._values[transactional_id] = value
+        self._offsets[transactional_id] = record.offset
         self._count(transactional_id, 1)
         if self._leading:
             self._changed(transaction)
@@ -138,6 +142,13 @@ class TransactionMachine:
     def replay_marker(self, producer_id: int, producer_epoch: int, committed: bool) -> None:
         """No record of this topic belongs to a transaction."""
 
+    def stored_keys(self) -> list[str]:
+        return list(self._values)
+
+    def records_below(self, key: str, offset: int) -> Iterator[Write | None]:
+        if key in self._values and self._offsets.get(key, -1) < offset:
+            yield Write(encode_key(key), self._values[key])
+
     def capture(self) -> bytes:
         if self._captured is None:
             self._captured = msgspec.msgpack.encode(list(self._values.items()))
@@ -149,6 +160,7 @@ class TransactionMachine:
         except msgspec.MsgspecError as cause:
             raise DamageError(f"the state of a transaction coordinator cannot be decoded: {cause}") from cause
         self._values = dict(values)
+        self._offsets = {}
         self.transactions = {name: decode_value(name, value) for name, value in values}
         self.size_bytes = self.memory_bytes = 0
         for name in self._values:
