@@ -280,7 +280,6 @@ class GroupLog:
         for item in self.staged:
             if type(item) is Control and item.kind == FrameKind.SNAPSHOT_INSTALLED and item.index == start.index and not item.flags:
                 item.payload, item.flags = state_frame(start).payload, HAS_STATE_FLAG
-                check(item.size <= self._owner.entry_bytes_max, f"{self.topic}/{self.partition}: a state of {item.size} bytes cannot be installed")
 
     def release(self, offset: int) -> None:
         check(

@@ -147,7 +147,7 @@ class Journal:
     @property
     def room(self) -> int:
         """Bytes left in the current file."""
-        return self.settings.journal_file_bytes - self.position if self.current is not None else 0
+        return self.current.size - self.position if self.current is not None else 0
 
     def add(self, file: JournalFile) -> None:
         """Add a new or recovered file; it is free when it has no generation."""
@@ -161,6 +161,11 @@ class Journal:
         while number in numbers:
             number += 1
         return number
+
+    def prefer(self, size_bytes: int) -> bool:
+        """Make a free file of at least this size the next one; False when there is none."""
+        self.free.sort(key=lambda file: file.size < size_bytes)
+        return bool(self.free) and self.free[0].size >= size_bytes
 
     def enter_next(self) -> bool:
         """Switch to a free file under a new generation; False when there is none."""

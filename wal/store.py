@@ -23,7 +23,7 @@ from wal.flush_frames import take_frames
 from wal.frame import Control, FrameKind
 from wal.group_log import GroupLog
 from wal.jobs import BackgroundJob, CheckpointJob, FlushJob, GroupFrames, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
-from wal.journal import BlockKind, Journal, JournalFile, make_journal_file
+from wal.journal import BlockKind, Journal, JournalFile, make_journal_file, padded
 from wal.journal_mark import open_mark
 from wal.numbers import NumberTable
 from wal.read_job import SegmentAccess
@@ -50,6 +50,7 @@ class WalStore:
     """See `wal.api.WalStore`.
 
     `_dirty`: logs with staged frames. `_starved`: the last flush found no room in the journal.
+    `_large_file_bytes`: size of the journal file that an installed state waits for, because it fits into no ordinary one; 0 for none.
     Invariant: a journal file is freed only when a checkpoint is durable whose replay generation is above the file's.
     """
 
@@ -85,6 +86,7 @@ class WalStore:
         self._flushed_generation = 0
         self._reclaim = Reclaim(self._journal, self._write_behind.holding)
         self._starved = False
+        self._large_file_bytes = 0
         self.space_needed_bytes = settings.reserve_bytes
         self._checkpoints = Checkpoints(self._logs, self._deleting, settings.groups_per_step)
         self._checkpoint_writer = CheckpointWriter(fs, directory, settings.checkpoint_segments_max)
@@ -305,7 +307,7 @@ class WalStore:
                 self._enter_next()
             return self._take_seal() if wanted and journal.room >= BLOCK_BYTES else None
         groups, length, count = self._take()
-        if not groups and journal.free and journal.position:
+        if not groups and self._next_file_helps():
             self._enter_next()
             groups, length, count = self._take()
         self._starved = not groups
@@ -317,6 +319,19 @@ class WalStore:
         if journal.marked_generation != journal.generation:
             journal.marked_generation, self._flush.mark = journal.generation, journal.mark
         return self._flush
+
+    def _next_file_helps(self) -> bool:
+        """Nothing staged fits into the current file. Orders a larger file for a frame that needs one."""
+        journal = self._journal
+        large = [log.staged[0].size for log in self._dirty if log.staged and log.staged[0].size > self.entry_bytes_max]
+        if large:
+            size_bytes = padded(max(large)) + self.settings.journal_file_bytes  # other logs share the flush
+            if journal.prefer(size_bytes):
+                return True
+            self._large_file_bytes = size_bytes
+            if len(large) == len(self._dirty):
+                return False
+        return bool(journal.free and journal.position)
 
     def _take_seal(self) -> FlushJob:
         self._seal_wanted = False
@@ -418,6 +433,10 @@ class WalStore:
     def _plan_work(self, busy: bool) -> BackgroundJob | None:
         if self._checkpoints.deleted:
             self._checkpoints.want_for_deleted(self._removals.now_ms())
+        if self._large_file_bytes and not self.disk_full:
+            size_bytes, self._large_file_bytes = self._large_file_bytes, 0
+            if not self._journal.prefer(size_bytes):
+                return self._plan_file(size_bytes)
         urgent = self._reclaim.target or self._checkpoints.due or self.disk_full or not self._journal.free
         if urgent and (job := self._plan_journal(busy)) is not None:
             return job
@@ -514,14 +533,16 @@ class WalStore:
         job.then(complete)
         return job
 
-    def _plan_file(self) -> BackgroundJob:
+    def _plan_file(self, size_bytes: int = 0) -> BackgroundJob:
         journal, settings = self._journal, self.settings
-        job = MakeFileJob(self.fs, self.directory, journal.next_file_number(), settings.journal_file_bytes, settings.direct)
+        job = MakeFileJob(self.fs, self.directory, journal.next_file_number(), size_bytes or settings.journal_file_bytes, settings.direct)
+        job.size_bytes = size_bytes
 
         def complete() -> None:
             self._background_done(job)
             if job.made is not None:
                 journal.add(job.made)
+                self._large_file_bytes = 0  # the next flush orders it again if it is still needed
 
         job.then(complete)
         return job

@@ -96,7 +96,7 @@ class Member:
         )
         snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression, config.storage.snapshots_kept)
         files = SnapshotFiles(base.files, snapshots)
-        self.starts = LogStarts(self.driver, files, base.links.send_snapshot, store.entry_bytes_max)
+        self.starts = LogStarts(self.driver, files, base.links.send_snapshot)
 
         def topic_config(configs: Mapping[str, str]) -> TopicConfig:
             return TopicConfig.parse(configs, base.settings, config.storage.segment_size_bytes)

@@ -60,6 +60,8 @@ class ProducerExpiry:
         expired = [producer_id for producer_id, at_ms in used_at_ms.items() if now_ms - at_ms >= expiration_ms]
         if len(known) - len(expired) > producers_max:
             expired = sorted(used_at_ms, key=used_at_ms.__getitem__)[: len(known) - producers_max]
+        if len(expired) > MAX_EXPIRED_AT_ONCE:
+            self._checked_at_ms = -1  # the rest is due at the next call
         return expired[:MAX_EXPIRED_AT_ONCE]
 
     def still_unused(self, producer_ids: Collection[int]) -> tuple[int, ...]:

@@ -4,6 +4,7 @@ State 2: [version, high_watermark, log_start_offset, max_timestamp, max_timestam
 coordinator_epoch], …], aborted], batch = [base_sequence, last_sequence, base_offset, last_offset, timestamp], aborted = rows of four little-endian
 i64 (producer id, first offset, last offset, last stable offset). Producers are in the order of their first batch in the log, so that equal states
 have equal bytes on all replicas. State 1, without transactions, lacks `aborted` and the last three fields of a producer.
+In the state that begins a segment, `aborted` may be empty: a log that begins there has no record of those transactions.
 Command 1: [version, type, …]. Type 1 = log start: offset. Type 2 = expiry of producers: their ids.
 
 To change a format, add a version, keep reading the old ones, and write the old one until every node of a cluster can read the new one.
@@ -16,6 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from broker.partition.observer import join_state, split_state
 from broker.partition.producers import AppendedBatch, ProducerEntry
 from broker.partition.transactions import AbortedIndex, TransactionIndex
 from wal.errors import DamageError, check
@@ -24,6 +26,7 @@ STATE_VERSION = 2
 COMMAND_VERSION = 1
 _LOG_START = 1
 _EXPIRE = 2
+_ABORTED_FIELD = 6
 
 
 class PartitionState(NamedTuple):
@@ -115,6 +118,17 @@ def decode_state(data: bytes) -> PartitionState:
     return PartitionState(stored.high_watermark, stored.log_start_offset, stored.max_timestamp, stored.max_timestamp_offset, table, transactions)
 
 
+def without_aborted(data: bytes) -> bytes:
+    """Return a stored state, which may include an observer's, without its aborted transactions. Raises DamageError."""
+    own, observed = split_state(data)
+    try:
+        fields = msgspec.msgpack.decode(own, type=list[msgspec.Raw])
+    except msgspec.MsgspecError as cause:
+        raise DamageError(f"the state of a partition cannot be decoded: {cause}") from cause
+    own = _encoder.encode([b"" if place == _ABORTED_FIELD else field for place, field in enumerate(fields)])
+    return join_state(own, observed) if observed else own
+
+
 def encode_command(command: Command) -> bytes:
     if isinstance(command, LogStart):
         return _encoder.encode((COMMAND_VERSION, _LOG_START, command.offset))
@@ -149,4 +163,5 @@ __all__ = [
     "decode_state",
     "empty_state",
     "encode_command",
+    "without_aborted",
 ]

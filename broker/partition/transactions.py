@@ -56,15 +56,27 @@ class AbortedIndex:
     def ranges(self, end_offset: int) -> list[tuple[int, int, int]]:
         """Return (producer id, first offset, offset of the marker) of the transactions that began below `end_offset`."""
         rows = self._rows
-        return [(rows[at], rows[at + 1], rows[at + 2]) for at in range(0, len(rows), _FIELDS) if rows[at + 1] < end_offset]
+        stop = _FIELDS * self._ended_below(end_offset)
+        found = list(zip(rows[0:stop:_FIELDS], rows[1:stop:_FIELDS], rows[2:stop:_FIELDS], strict=True))
+        for at in range(stop, len(rows), _FIELDS):
+            if rows[at + 1] < end_offset:
+                found.append((rows[at], rows[at + 1], rows[at + 2]))
+            if rows[at + 3] >= end_offset:
+                break  # as in `overlapping`
+        return found
 
     def forget(self, markers: Collection[int]) -> None:
         """Drop the transactions with these markers: compaction has removed all of their records, and will remove the markers later. For
         each aborted transaction in a response, a consumer skips the producer's records up to the marker."""
-        if markers:
-            rows = self._rows
-            places = range(0, len(rows), _FIELDS)
-            self._rows = array("q", [row for at in places if rows[at + _LAST_OFFSET] not in markers for row in rows[at : at + _FIELDS]])
+        if not markers:
+            return
+        rows, gone = self._rows, set(markers)
+        start, stop = _FIELDS * self._ended_below(min(gone)), _FIELDS * self._ended_below(max(gone) + 1)
+        kept = array("q")
+        for at in range(start, stop, _FIELDS):
+            if rows[at + _LAST_OFFSET] not in gone:
+                kept.extend(rows[at : at + _FIELDS])
+        rows[start:stop] = kept
 
     def _ended_below(self, offset: int) -> int:
         """Return how many ended below `offset`."""

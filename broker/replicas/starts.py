@@ -1,7 +1,7 @@
 """Sends the start of a partition's log to a follower that needs deleted entries, and installs it there.
 
 Each log begins with the state of its partition. The leader reads that state and sends it as the frame that is on disk. The follower replaces its log
-and its state by it, and continues with ordinary appends. States are small, so both sides keep them in memory: a crash leaves no files behind.
+and its state by it, and continues with ordinary appends. Both sides keep it in memory: a crash leaves no files behind.
 
 The transfer is that of Raft snapshots (`raft.transport.snapshot`), which `__meta` uses for its files. `Source` and `Receiver` are called on its
 thread, everything else on the loop thread.
@@ -15,6 +15,7 @@ from typing import Any
 
 from broker.metadata.group import SendSnapshot
 from broker.metadata.snapshots import SnapshotFiles
+from broker.partition.state import without_aborted
 from raft.core.membership import decode, encode
 from raft.core.replica_id import node_of
 from raft.driver import Driver
@@ -30,6 +31,8 @@ SENDING_MAX = 16
 """States that are read or sent at the same time. Other followers have to wait."""
 RECEIVING_BYTES_MAX = 64 << 20
 """Size of the states that are received at the same time; a single one may be larger."""
+STATE_BYTES_MAX = 1 << 30
+"""Guards the memory against a wrong size. The limits of producers and coordinators keep a real state far below it."""
 
 
 class StateReader:
@@ -89,17 +92,17 @@ class Source:
         state = self.states.get(group)
         if state is None:
             raise DamageError(f"there is no state of group {group.hex()} to send")
-        return StateReader(pack_state(state, group))
+        # Segments of earlier releases begin with all aborted transactions before them.
+        return StateReader(pack_state(state._replace(data=without_aborted(state.data)), group))
 
 
 class Receiver:
     """Implements `raft.transport.snapshot.SnapshotReceiver` for all groups. `states`: received, but not installed yet."""
 
-    def __init__(self, meta: SnapshotFiles, state_bytes_max: int, groups: Mapping[GroupId, RaftGroup]) -> None:
+    def __init__(self, meta: SnapshotFiles, groups: Mapping[GroupId, RaftGroup]) -> None:
         """`groups`: those that are open on this node."""
         self._meta = meta
         self.groups = groups
-        self._state_bytes_max = state_bytes_max
         self.writers: set[StateWriter] = set()
         self.states: dict[GroupId, StartState] = {}
 
@@ -108,9 +111,8 @@ class Receiver:
             return self._meta.receiver.open(group, index, term, size)
         if group not in self.groups:
             raise TemporaryError("this node does not have the replica yet: retry later")  # the leader would wait for its installation forever
-        if size > self._state_bytes_max:
-            advice = "shorten the topic's retention, so that it forgets old transactions"
-            raise DamageError(f"a state of {size} bytes does not fit into a journal file ({self._state_bytes_max} bytes): {advice}")
+        if size > STATE_BYTES_MAX:
+            raise DamageError(f"a state of {size} bytes exceeds the limit of {STATE_BYTES_MAX}: upgrade the node that sends it")
         others = sum(writer.size for writer in self.writers)
         if others and others + size > RECEIVING_BYTES_MAX:
             raise TemporaryError(f"{others} bytes of other partitions are being received: retry later")
@@ -132,13 +134,13 @@ def keep_member(configuration: bytes, replica: int) -> bytes:
 class LogStarts:
     """One per node. Invariant: a state is in `source` only while it is being sent."""
 
-    def __init__(self, driver: Driver, meta: SnapshotFiles, send: SendSnapshot, state_bytes_max: int) -> None:
-        """`meta`: snapshots of `__meta`, which use the same transfers. `state_bytes_max`: see `wal.api.WalStore.entry_bytes_max`."""
+    def __init__(self, driver: Driver, meta: SnapshotFiles, send: SendSnapshot) -> None:
+        """`meta`: snapshots of `__meta`, which use the same transfers."""
         self._driver = driver
         self._send = send
         self._busy: set[GroupId] = set()
         self.source = Source(meta)
-        self.receiver = Receiver(meta, state_bytes_max, driver.groups)
+        self.receiver = Receiver(meta, driver.groups)
 
     def send(self, group: RaftGroup, replica: int) -> None:
         """Send the start of our log to `replica`. If that is not possible now, the Raft core requests it again later."""

@@ -125,7 +125,7 @@ class SimNode:
         watch_post(self)
         late = self._meet_peers()
         self.snapshots = SnapshotFiles(self.files, SnapshotStore(self.files, SNAPSHOT_DIRECTORY, "none"))
-        self.starts = LogStarts(self.driver, self.snapshots, self.send_snapshot, self.store.entry_bytes_max)
+        self.starts = LogStarts(self.driver, self.snapshots, self.send_snapshot)
         self.partitions, self.groups = {}, {}
         self.up = True
         self.hosted = cluster.workload.host(self)
@@ -187,7 +187,9 @@ class SimNode:
 
         def captured() -> AppliedState | None:
             state: AppliedState | None = capture()
-            if state is not None and not self.cluster.is_compacted(group.group_id):  # else it depends on what was left of the entries
+            # After an installed start, the aborted transactions below it are missing before the new log start is applied.
+            whole = group.log.start_offset <= group.machine.log_start_offset
+            if state is not None and whole and not self.cluster.is_compacted(group.group_id):  # compacted: depends on what is left
                 self.cluster.invariants.states.see(group, state)
             return state
 

@@ -8,6 +8,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
+from broker.partition.state import decode_state
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionQuestion
 from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
@@ -385,3 +386,26 @@ def test_aborted_transaction_needs_32_bytes_until_deleted() -> None:
     assert len(index) == 499 and AbortedIndex.decode(index.encode()).overlapping(0, 1_004) == [(7, 1_002)]
     index.trim(2_000)
     assert len(index) == 0 and index.encode() == b""
+
+
+def test_a_segment_begins_with_open_transactions_but_without_aborted_ones(leader: Verified) -> None:
+    leader.write(transactional(0, 4))
+    leader.mark(False)
+    leader.write(transactional(4))
+    assert leader.partition.maybe_start_segment(leader.partition.segments()[-1]._replace(size_bytes=1 << 40))
+    begun = decode_state(leader.group.log.starts[-1][0].data).transactions
+    assert (begun.open, len(begun.aborted)) == ({7: 5}, 0)
+    assert len(decode_state(leader.partition.capture().data).transactions.aborted) == 1
+
+
+def test_settled_transactions_are_forgotten_without_searching_their_list() -> None:
+    class Unsearchable(list):
+        __contains__ = None
+
+    index = AbortedIndex()
+    rows = [(number, 10 * number, 10 * number + 25) for number in range(100)]
+    for row in rows:
+        index.add(*row, row[1] + 10)
+    index.forget(Unsearchable([925, 35, 36, 505]))
+    for end in range(0, 1_100, 5):
+        assert index.ranges(end) == [row for row in rows if row[0] not in (1, 48, 90) and row[1] < end]

@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from broker.metadata.membership import own_replica
+from broker.partition.observer import join_state
+from broker.partition.state import StateEncoder, empty_state
 from broker.replicas import starts
-from broker.replicas.starts import SENDING_MAX, LogStarts, keep_member
+from broker.replicas.starts import SENDING_MAX, STATE_BYTES_MAX, LogStarts, keep_member
 from raft.core.membership import Membership, decode, encode
 from raft.core.replica_id import replica_of
 from wal.api import StartState
@@ -17,11 +19,10 @@ from wal.entry import META_GROUP, GroupId, group_id
 from wal.errors import DamageError, TemporaryError
 from wal.frame import pack_state
 
-STATE_BYTES_MAX = 10_000
 GROUP = group_id(b"t" * 16, 3)
 GROUPS = [group_id(b"t" * 16, number) for number in range(10)]
 VOTERS = encode(Membership(frozenset({1, replica_of(2, 1), 3})))
-STATE = StartState(40, 2, 90, VOTERS, b"state" * 100)
+STATE = StartState(40, 2, 90, VOTERS, join_state(StateEncoder().encode(empty_state()), b"state" * 100))
 
 
 class Job:
@@ -63,7 +64,7 @@ class Node:
         driver: Any = SimpleNamespace(is_open=lambda _: True, groups=dict.fromkeys(GROUPS))
         meta: Any = SimpleNamespace(source=SimpleNamespace(open=lambda *_: "meta source"), receiver=SimpleNamespace(open=lambda *_: "meta receiver"))
         self.sent: list[tuple[Any, ...]] = []
-        self.starts = LogStarts(driver, meta, lambda *what: self.sent.append(what), STATE_BYTES_MAX)
+        self.starts = LogStarts(driver, meta, lambda *what: self.sent.append(what))
 
 
 def transfer(sender: Node, receiver: Node, flip: int = -1) -> None:
@@ -151,7 +152,7 @@ def test_only_some_states_are_sent_at_a_time() -> None:
 def test_the_memory_for_received_states_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(starts, "RECEIVING_BYTES_MAX", 5000)
     receiver = Node().starts.receiver
-    with pytest.raises(DamageError, match="does not fit into a journal file"):
+    with pytest.raises(DamageError, match="exceeds the limit"):
         receiver.open(GROUP, 1, 1, STATE_BYTES_MAX + 1)
     writer = receiver.open(GROUP, 1, 1, 8000)
     with pytest.raises(TemporaryError, match="retry"):
@@ -165,3 +166,14 @@ def test_the_memory_for_received_states_is_limited(monkeypatch: pytest.MonkeyPat
 def test_snapshots_of_the_metadata_use_the_same_transfers() -> None:
     node = Node().starts
     assert (node.source.open(META_GROUP, 1, 1), node.receiver.open(META_GROUP, 1, 1, 1 << 40)) == ("meta source", "meta receiver")
+
+
+def test_aborted_transactions_before_the_log_start_are_not_sent() -> None:
+    old = empty_state()
+    for number in range(40):
+        old.transactions.aborted.add(7, 2 * number, 2 * number + 1, 2 * number + 2)
+    leader, follower, group = Node(), Node(), Group(state=STATE._replace(data=join_state(StateEncoder().encode(old), b"state" * 100)))
+    leader.starts.send(group, 2)  # type: ignore[arg-type]
+    group.reads.pop()(None)
+    transfer(leader, follower)
+    assert follower.starts.receiver.states[GROUP] == STATE

@@ -303,3 +303,30 @@ def test_a_damaged_log_does_not_overwrite_a_segment_that_no_checkpoint_names() -
     settle(store)
     store.close()
     assert read_file(fs, path) == before
+
+
+@pytest.mark.parametrize("steps", range(14))
+@pytest.mark.parametrize("size", [SMALL.entry_bytes_max, 6 * SMALL.journal_file_bytes])
+def test_a_state_larger_than_a_journal_file_is_installed_whole_or_not_at_all(size: int, steps: int) -> None:
+    fs, store, log = rolled()
+    other = store.create_group(group_id(b"o" * 16, 0), "other", b"voters")
+    settle(store)
+    before, state = log.last_index, AppliedState(50, Random(1).randbytes(size))
+    log.install_snapshot(50, 3, 200, b"snapshot")
+    log.capture_state = lambda: state
+    assert log.start_segment(state)
+    add(log, 2, term=3)
+    for step in range(steps):
+        add(other, step % 3 == 0, 9000)
+        if job := store.next_background() if step % 2 else store.next_flush():
+            job.run()
+            job.complete()
+    assert steps < 10 or log.flushed_index == 52
+    fs.crash(Random(steps), "none")
+    store = open_store(fs)
+    found = store.groups[GROUP]
+    assert not store.quarantined and store.groups[other.group_id].last_index == other.flushed_index
+    assert (found.last_index, found.applied_state) == (52, state) if log.flushed_index == 52 else found.last_index == before
+    for _ in range(100):
+        write(store, store.groups[other.group_id], 3, 2000)
+    assert {fs.size(path) for path in fs.paths() if "/journal/journal_" in path} == {SMALL.journal_file_bytes}
