@@ -30,6 +30,7 @@ async def verify(config: NodeConfig, state: TaskState) -> str:
     state.done = state.total = report["bytes"]
     if not report["ok"]:
         places = [f"{one['file']}, position {one['position']}: {one['reason']}" for one in report["problems"] if not one["torn_tail"]]
+        places += [f"missing: {one}" for one in report["missing"]]
         raise Refused("damaged", f"DAMAGE: {named(places)}", "see docs/operations/damaged-or-stuck.md")
     return f"{report['files']} files, no damage"
 

@@ -19,12 +19,12 @@ def add_to(app: typer.Typer) -> None:
 
 def verify_data(
     session: Session,
-    path: Annotated[Path | None, typer.Argument(help="Data directory of a node, or a file in it.", show_default=False)] = None,
+    path: Annotated[Path | None, typer.Argument(help="Data directory, a file in it, or the folder above it.", show_default=False)] = None,
     node: Annotated[int | None, typer.Option("--node", help="Instead of PATH: this running node checks its own files, as a task.")] = None,
 ) -> Answer:
     """Check the files of a node for damage.
 
-    Also works while the node runs. Changes nothing. Exit code 1 if there is damage.
+    Also works while the node runs. Changes nothing. Exit code 1 if there is damage, or if the directory of a worker is missing.
     """
     if path is None and node is not None:
         return run_on_node(session, node, "/admin/verify")
@@ -32,6 +32,7 @@ def verify_data(
         raise usage("give either the data directory of a node, or --node with the id of a running one")
     if not path.exists():
         raise usage(f"{path} does not exist; give the data directory of a node")
+    from cli import completeness
     from cli.debug import plain
     from cli.sizes import size_text
     from wal import inspect
@@ -45,7 +46,13 @@ def verify_data(
         f"{one.file}, position {one.position}: {'torn tail, not acknowledged' if one.torn_tail else 'DAMAGE'}: {one.reason}"
         for one in report.problems
     ]
-    text.append(f"{report.files} files, {report.frames} frames, {size_text(report.bytes)}: {'damaged' if damaged else 'no damage'}")
+    missing, not_checked = completeness.check(path)
+    verdict = "damaged" if damaged else "incomplete" if missing else "no damage"
+    text += [*(f"MISSING: {one}" for one in missing), *(f"not checked: {one}" for one in not_checked)]
+    text.append(f"{report.files} files, {report.frames} frames, {size_text(report.bytes)}: {verdict}")
     if damaged:
         text.append("The node restores a damaged replica from its peers; do not delete files by hand.")
-    return Answer({**plain(report), "ok": not damaged}, text, Exit.FAILED if damaged else Exit.OK)
+    if missing:
+        text.append("A backup needs the whole directories of all workers; see docs/operations/backup.md.")
+    ok = not damaged and not missing
+    return Answer({**plain(report), "missing": missing, "not_checked": not_checked, "ok": ok}, text, Exit.OK if ok else Exit.FAILED)

@@ -166,7 +166,7 @@ class Runner:
     def _as_run(self, command: str) -> str:
         for shown, real in self._addresses():
             command = command.replace(shown, real)
-        return command.replace("localhost:8080", f"127.0.0.1:{self._node.admin}").replace(DATA, str(self._node.directory / "data"))
+        return command.replace("localhost:8080", f"127.0.0.1:{self._node.admin}").replace(os.path.dirname(DATA), str(self._node.directory))
 
     def _as_documented(self, text: str) -> str:
         text = re.sub(r'^{"progress": .*\n', "", text, flags=re.MULTILINE)  # a bar on a terminal, which disappears
