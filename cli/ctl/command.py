@@ -51,7 +51,7 @@ AdminFlag = Annotated[
     ),
 ]
 TokenFlag = Annotated[
-    str | None, typer.Option("--token", envvar="CHRONIKCTL_TOKEN", help="Token for changes from other machines: admin.token of the nodes.")
+    str | None, typer.Option("--token", envvar="CHRONIKCTL_TOKEN", help="admin.token of the nodes. Their own user and root need none there.")
 ]
 UserFlag = Annotated[
     str | None,

@@ -51,6 +51,7 @@ def doctor(
         findings += _names_and_ports(members)
         findings += check_advertised(info, members, session.access, session.timeout_s)
         findings += _versions(members)
+        findings += [Finding("security", WARNING, *text.partition("; ")[::2]) for text in info.get("security_warnings", ())]
         findings += _flushes(admin.metrics())
         if runs_here(info):
             findings += [check_data_directory(info["paths"]["data"]), check_open_files(info["pid"]), check_clock(), _speed(info)]
