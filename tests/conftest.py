@@ -28,6 +28,7 @@ LONGEST = (
     "integration/test_workers.py",
     "integration/test_forced_recovery.py",
     "packaging/test_install.py",
+    "packaging/test_three_machines.py",
     "testing/test_examples.py",
     "integration/test_hostile_requests.py",
     "integration/test_first_moments.py",
