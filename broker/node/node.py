@@ -28,6 +28,7 @@ from broker.node.diagnostics import Diagnostics
 from broker.node.exposure import PortWarnings
 from broker.node.health import Health
 from broker.node.inspector import Inspector
+from broker.node.internal_replicas import InternalReplicas
 from broker.node.joining import Joining
 from broker.node.member import Member
 from broker.node.movement import Movement
@@ -157,7 +158,8 @@ class Node:
         self.health.replacement = replacement
         self._movement.loads = Loads(member.replicas.by_id)
         self._spreading = Spreading(base, self.health, self._movement)
-        self._tasks = Housekeeping(base.clock, (), base.failure.fail, (runner.run, replacement.run, DeletedTopics(base, self.health).run))
+        jobs = (runner.run, replacement.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
+        self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         base.tasks.spawn(joining.report_level(member))

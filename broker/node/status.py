@@ -27,6 +27,7 @@ from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
 from wal.entry import META_GROUP, META_TOPIC
+from wal.system import resident_bytes
 
 Json = Mapping[str, Any]
 
@@ -255,12 +256,3 @@ def _machine() -> dict[str, Any]:
         "load": [round(one, 2) for one in os.getloadavg()],
         "open_files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     }
-
-
-def resident_bytes() -> int:
-    """Resident memory (Linux); on other systems its maximum since the start."""
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * _PAGE_BYTES
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

@@ -79,12 +79,15 @@ def health(session: Session, wait: WaitFlag = None) -> Answer:
 
 def status(session: Session, wait: WaitFlag = None) -> Answer:
     """Summarize the cluster. Exit code 1 if the cluster is not healthy."""
+    from cli.ctl import redundancy
+
     found = _health(session, wait)
     admin = session.admin()
     summary, state = admin.get("/admin/cluster"), admin.ask("/admin/raft/state")
     commit_index = state.data["commit_index"] if state.status == 200 else None
     leader, members = summary["leader"], summary["members"]
     healthy = sum(_member_health(one) == "healthy" for one in members)
+    at_risk = redundancy.at_risk(admin.get("/admin/cluster/partitions"))
     data = {
         "cluster_id": summary["cluster_id"],
         "status": found["status"],
@@ -96,6 +99,7 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         "healthy_nodes": healthy,
         "topics": summary["topics"],
         "partitions": summary["partitions"],
+        "topics_at_risk": at_risk,
     }
     text = [
         f"Cluster: {summary['cluster_id']}",
@@ -106,6 +110,8 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         f"Commit index: {cell(commit_index)}",
         f"Topics: {summary['topics']} with {counted(summary['partitions'], 'partition')}",
     ]
+    for warning in redundancy.warnings(at_risk, [one["node_id"] for one in members]):
+        text += [f"Warning: {warning.text}", f"  {warning.remedy}"]
     return Answer(data, text, _code(found))
 
 

@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import typer
 
 from cli.ctl.command import ADMIN_CHANGE, Answer, CommandError, Exit, Session, command, usage
-from cli.ctl.output import table
+from cli.ctl.output import counted, table
 from cli.ctl.task import AtATimeFlag, ThrottleFlag, follow, limits
 
 MOVES = {"topic": "TOPIC", "partition": "PARTITION", "current": "REPLICAS", "replicas": "NEW REPLICAS", "size_bytes": "BYTES"}
@@ -104,9 +104,12 @@ def rebalance(
 def reassign(
     session: Session,
     moves: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(help="orders:0=1,2,4 for one partition, orders=1,2,4 for a whole topic: the nodes of its replicas.", show_default=False),
-    ],
+    ] = None,
+    replicas: Annotated[
+        int | None, typer.Option("--replicas", help="Add replicas until each partition is on so many nodes. Name only topics; default: all.", min=1)
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the moves, and change nothing.")] = False,
     at_a_time: AtATimeFlag = 10,
     throttle: ThrottleFlag = None,
@@ -116,6 +119,27 @@ def reassign(
 
     The first node becomes the preferred leader; those of a whole topic take turns. Clients go on meanwhile.
     """
+    from cli.ctl import redundancy
+
+    if replicas is not None:
+        admin = session.admin()
+        rows = redundancy.plan_replicas(admin.get("/admin/cluster/partitions"), admin.get("/admin/cluster/members"), moves or (), replicas)
+        if not rows:
+            return Answer(rows, [f"nothing to do: the partitions are on at least {counted(replicas, 'node')}"])
+        if len(rows) > MOVES_MAX and not dry_run:
+            typer.echo(f"warning: this changes {MOVES_MAX} of {len(rows)} partitions; run it again for the others", err=True)
+            del rows[MOVES_MAX:]
+    elif moves:
+        rows = _named_moves(session, moves)
+    else:
+        raise usage("name a move, as in orders=1,2,4, or use --replicas")
+    if dry_run:
+        return Answer(rows, table(rows, {name: title for name, title in MOVES.items() if name != "size_bytes"}))
+    wanted_rows = [{name: value for name, value in row.items() if name != "current"} for row in rows]
+    return _started(session, session.admin().post("/admin/cluster/reassign", {"partitions": wanted_rows, **limits(at_a_time, throttle)}), no_wait)
+
+
+def _named_moves(session: Session, moves: list[str]) -> list[dict[str, Any]]:
     wanted = [_parse_move(text) for text in moves]
     admin = session.admin()
     existing = {(one["topic"], one["partition"]): one["replicas"] for one in admin.get("/admin/cluster/partitions")}
@@ -127,10 +151,7 @@ def reassign(
         for place in places:
             turn = place[1] % len(nodes) if number is None else 0
             rows.append({"topic": topic, "partition": place[1], "current": existing[place], "replicas": nodes[turn:] + nodes[:turn]})
-    if dry_run:
-        return Answer(rows, table(rows, {name: title for name, title in MOVES.items() if name != "size_bytes"}))
-    wanted_rows = [{name: value for name, value in row.items() if name != "current"} for row in rows]
-    return _started(session, admin.post("/admin/cluster/reassign", {"partitions": wanted_rows, **limits(at_a_time, throttle)}), no_wait)
+    return rows
 
 
 def _parse_move(text: str) -> tuple[str, int | None, list[int]]:

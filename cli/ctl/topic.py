@@ -89,10 +89,14 @@ def create(
 ) -> Answer:
     """Create a topic. Returns when its partitions have leaders."""
     settings = pairs(config, "--config")
+    from broker.metadata.redundancy import SAFE_REPLICAS
+    from cli.ctl import redundancy
     from cli.kafka import topics
 
     with session.kafka() as client:
         row = topics.create(client, name, partitions or -1, replicas or -1, settings)
+        for warning in redundancy.warnings([name] if row["replicas"] < SAFE_REPLICAS else [], client.brokers):
+            typer.echo(f"warning: {warning.text}; {warning.remedy}", err=True)
     return Answer(row, [f"created topic {name}: {counted(row['partitions'], 'partition')}, {counted(row['replicas'], 'replica')}"])
 
 
