@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
-from broker.metadata.leaders import LeaderTable
+from broker.metadata.leaders import NO_LEADER, LeaderTable
 from broker.metadata.membership import first_membership, own_replica
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
@@ -50,6 +50,8 @@ class _PublishedIsr(NamedTuple):
 
 
 _NOTHING_PUBLISHED = _PublishedIsr(-1, (), frozenset())
+LEASE_CHECK_MS = 10
+"""The responses that give a new leader its lease travel on another connection than those that commit its first entry, and may be later."""
 
 
 class Replicas:
@@ -86,6 +88,7 @@ class Replicas:
         self._deleted: dict[GroupId, None] = {}  # hidden replicas that are about to be removed
         self._configs: dict[tuple[tuple[str, str], ...], TopicConfig] = {}  # by the settings of a topic
         self._isr: dict[GroupId, _PublishedIsr] = {}
+        self._without_lease: dict[GroupId, None] = {}  # first leaders that serve, but are not published yet
         self._starts = starts
 
     # -- broker.partition.api.Partitions ------------------------------------------------------------------------------------
@@ -333,10 +336,20 @@ class Replicas:
             self.update_isr(group)
         else:
             self._isr.pop(group_id, None)
-            self.leaders.set(group_id, group.term, group.leader, None)
+            # A first leader announces itself when it is ready; its followers know it earlier.
+            self.leaders.set(group_id, group.term, group.leader if self.leaders.had_leader(group_id) else NO_LEADER, None)
 
     def update_isr(self, group: RaftGroup) -> None:
-        """Recompute the ISR of a group that this node leads, and publish it if it changed."""
+        """Recompute the ISR of a group that this node leads, and publish it if it changed.
+
+        The first leader is published only when it accepts requests: some clients do not retry their first write to a new topic.
+        """
+        if not self.leaders.had_leader(group.group_id) and not group.lease_valid():
+            if group.serving:  # otherwise `on_leader` follows
+                if not self._without_lease:
+                    self.context.clock.call_later(LEASE_CHECK_MS, self._publish_first_leaders)
+                self._without_lease[group.group_id] = None
+            return
         partition = self.by_id.get(group.group_id)
         isr = tuple(partition.isr() if partition is not None else (r.node for r in group.replicas() if r.voter))
         before = self._isr.get(group.group_id, _NOTHING_PUBLISHED)
@@ -344,6 +357,13 @@ class Replicas:
         if (before.term, before.isr) != (group.term, isr):
             self.leaders.set(group.group_id, group.term, self.node, isr)
             self.driver.post.publish(LeaderNews(group.group_id, group.term, self.node, isr))
+
+    def _publish_first_leaders(self) -> None:
+        waiting, self._without_lease = self._without_lease, {}
+        for group_id in waiting:
+            group = self.groups.get(group_id)
+            if group is not None and group.serving and group.core.role == Role.LEADER:
+                self.update_isr(group)
 
     def on_snapshot_needed(self, group: RaftGroup, replica: int, index: int, term: int) -> None:
         """`replica` needs entries that retention has deleted."""

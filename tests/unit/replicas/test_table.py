@@ -295,7 +295,7 @@ def test_the_isr_is_recomputed_only_when_it_may_have_changed(monkeypatch: pytest
     world = World(monkeypatch, 2)
     replicas: Any = world.replicas
     published: list[Any] = []
-    replicas.leaders = SimpleNamespace(set=lambda *news: published.append(news[3]))
+    replicas.leaders = SimpleNamespace(had_leader=lambda _: True, set=lambda *news: published.append(news[3]))
     replicas.driver.post = SimpleNamespace(publish=lambda news: None)
     core = SimpleNamespace(role=Role.LEADER, membership=Membership(frozenset((1, 2, 3))))
     group = SimpleNamespace(group_id=GROUP, term=1, core=core, is_replicated=lambda gone: replicated)
