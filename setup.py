@@ -89,7 +89,7 @@ COMPILED = (
     "broker/partition/waiters",
     "broker/records/batch",
     "broker/records/control",
-    "broker/records/key_scan",
+    "broker/records/record_scan",
     "broker/protocol/fetch",
     "broker/protocol/headers",
     "broker/protocol/metadata",

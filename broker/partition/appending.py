@@ -32,7 +32,7 @@ from broker.partition.producers import AppendedBatch, ProducerEntry, ProducerTab
 from broker.partition.state import ExpireProducers, LogStart, encode_command
 from broker.partition.verification import TransactionGate, Verification
 from broker.partition.waiters import AppendQueue, WaitingAppend
-from broker.records.batch import BatchInfo, check_batches, prepared_batches, stamp, stamp_log_append_time
+from broker.records.batch import check_batches, prepared_batches, stamp, stamp_log_append_time
 from broker.records.control import Marker, marker_batch
 from raft.api import Group, Proposal
 from wal.entry import Buffer, EntryKind
@@ -57,6 +57,8 @@ _TOO_FEW_REPLICAS = AppendResult(
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, message="the records are committed, but fewer replicas than min.insync.replicas have them"
 )
 _TOO_MUCH_PENDING = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="too many bytes are waiting to be written; nothing was appended, retry")
+_UNPREPARED = AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR)
+"""Never sent: the records must pass the Preparer first."""
 
 
 class _Pending(NamedTuple):
@@ -93,10 +95,12 @@ class Appender:
         "_waiting_commit",
         "_waiting_flush",
         "_waiting_isr",
+        "appended_ms",
         "config",
         "group",
         "leading",
         "pending_bytes",
+        "received_expired",
     )
 
     group: Group
@@ -104,6 +108,8 @@ class Appender:
     def __init__(self, context: PartitionContext, marks: Watermarks, producers: ProducerTable, gate: TransactionGate, preparer: Preparer) -> None:
         self.config = TopicConfig()
         self.leading = False
+        self.appended_ms = 0
+        self.received_expired = False
         self.pending_bytes = 0
         self._context = context
         self._marks = marks
@@ -150,19 +156,19 @@ class Appender:
         result = self._refusal(len(records), acks)
         if result is None:
             config = self.config
-            if not prepared and (config.compacted or config.compression_codec >= 0 or self._preparer.waiting):
-                self._preparer.enter(records, config, partial(self._append_prepared_request, acks, done, verification))
-                return
             verified = verification.producer_id if verification is not None and verification.valid else -1
             try:
-                result = self._accept(records, acks, done, verified)
+                needs_preparing = not prepared and (config.compacted or bool(self._preparer.waiting))
+                result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared)
             except SequenceGapError as gap:
                 result = _EARLIER_MISSING if self._batches_may_be_missing() else self._definite_error(gap)
             except KafkaError as error:
                 result = self._definite_error(error)
         else:
             self._remember_refusal()
-        if result is not None:
+        if result is _UNPREPARED:
+            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification))
+        elif result is not None:
             done(result)
 
     def _append_prepared_request(
@@ -269,20 +275,33 @@ class Appender:
             return NOT_LEADER  # a response without a majority requires a valid lease
         return None
 
-    def _accept(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int) -> AppendResult | None:
+    def _accept(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int, prepared: bool) -> AppendResult | None:
+        """A header is believed unless it contradicts itself (Sarama up to 1.45.0 sends -1 as the largest timestamp), or would get the records
+        refused or deleted."""
         config = self.config
         batches = check_batches(records, config.max_message_bytes, MAX_ENTRY_BYTES)
         now_ms = self._context.wall_time_ms()
         count = 0
-        idempotent = False
+        idempotent = expired = False
         for batch in batches:
             count += batch.record_count
             if batch.producer_id >= 0:
                 idempotent = True
-            if not config.log_append_time and (
-                batch.max_timestamp - now_ms > config.timestamp_after_max_ms or 0 <= batch.base_timestamp < now_ms - config.timestamp_before_max_ms
+            if not prepared and 0 <= config.compression_codec != batch.codec:
+                return _UNPREPARED
+            if config.log_append_time:
+                continue
+            newest = batch.max_timestamp
+            if 0 <= config.retention_ms < now_ms - newest and newest >= 0 and config.deletes:
+                expired = True
+            if not prepared and (
+                expired
+                or newest < 0
+                or (newest != batch.base_timestamp and (newest < batch.base_timestamp or batch.record_count == 1))
+                or newest - now_ms > config.timestamp_after_max_ms
+                or config.timestamp_before_max_ms < now_ms  # no header has the smallest timestamp
             ):
-                _refuse_timestamp(batch, now_ms)
+                return _UNPREPARED
         if count > MAX_RECORDS_PER_ENTRY:
             raise KafkaError(ErrorCode.INVALID_RECORD, f"{count} records in one request")
         append_time_ms = -1
@@ -302,6 +321,10 @@ class Appender:
             self._producers.appended(changes)
             self._expiry.mark_used(changes)
         self._push(_Pending(records, base_offset, count, len(batches)))
+        self.appended_ms = now_ms
+        if expired and not self.received_expired:
+            self.received_expired = True
+            self._context.check_retention(self.group.group_id)
         if acks == 0:
             return AppendResult(ErrorCode.NONE, base_offset, self._marks.log_start_offset, append_time_ms)
         queue = self._waiting_commit if acks == -1 else self._waiting_flush
@@ -517,6 +540,7 @@ class Appender:
         log = self.group.log
         if log.first_index > 1 or len(log.term_runs()) > 1:
             self._remember_refusal()  # the previous leader may have refused batches at the end of its term
+        self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
         self.leading = True
 
     def depose(self) -> None:
@@ -544,8 +568,3 @@ class Appender:
         self._pending.clear()
         self._pending_records = 0
         self.pending_bytes = 0
-
-
-def _refuse_timestamp(batch: BatchInfo, now_ms: int) -> None:
-    text = f"timestamps {batch.base_timestamp} to {batch.max_timestamp} are outside the range that the topic allows at {now_ms}"
-    raise KafkaError(ErrorCode.INVALID_TIMESTAMP, text)

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from broker.errors import ErrorCode
 from broker.partition.reading import slice_chunks
-from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES, stored_batches
+from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES
+from broker.records.contents import timed_batches
 from broker.records.reader import RecordError, read_batch
 from raft.api import Group
 from wal.api import GroupLog, ReadJob
@@ -51,7 +52,7 @@ def search(entries: Sequence[Entry], wanted: Wanted) -> Found | None:
         if 0 <= entry.max_timestamp < wanted.timestamp:
             continue
         position = 0
-        for base_offset, length, attributes, delta, newest, _, _, _ in stored_batches(entry.chunks):
+        for base_offset, length, attributes, delta, newest, _, _, _ in timed_batches(entry.chunks):
             size = LOG_OVERHEAD_BYTES + length
             if base_offset >= wanted.end_offset:
                 return None  # the last stable offset may be inside an entry
@@ -83,7 +84,7 @@ def _is_complete(batch: bytes) -> bool:
 
 
 class Newest:
-    """Finds the first batch with the largest timestamp. Goes through the whole log and reads headers only."""
+    """Finds the first batch with the largest timestamp. Goes through the whole log."""
 
     __slots__ = ("base_offset", "timestamp")
 
@@ -95,7 +96,7 @@ class Newest:
         for entry in entries:
             if entry.kind != EntryKind.DATA or entry.base_offset >= wanted.end_offset or 0 <= entry.max_timestamp <= self.timestamp:
                 continue
-            for base_offset, length, _, delta, newest, _, _, _ in stored_batches(entry.chunks):
+            for base_offset, length, _, delta, newest, _, _, _ in timed_batches(entry.chunks):
                 has_records = length > HEADER_BYTES - LOG_OVERHEAD_BYTES
                 if newest > self.timestamp and base_offset + delta >= wanted.start_offset and has_records:
                     self.timestamp, self.base_offset = newest, base_offset
@@ -204,9 +205,19 @@ class OffsetSearch:
         self._done = done
         self._term = group.term
 
-    def by_time(self, timestamp_ms: int) -> None:
-        """Find the first record with a timestamp ≥ `timestamp_ms`."""
-        self._lookup(timestamp_ms, -1, self._finish)
+    def by_time(self, timestamp_ms: int, unindexed_offset: int = -1) -> None:
+        """Find the first record with a timestamp ≥ `timestamp_ms`. `unindexed_offset`: from here on the time index may miss it; -1 nowhere."""
+
+        def finish(error: ErrorCode, found: Found | None) -> None:
+            if error is ErrorCode.NONE and found is None:
+                self._lookup(timestamp_ms, unindexed_offset, self._finish)
+            else:
+                self._finish(error, found)
+
+        if 0 <= unindexed_offset < self._end_offset:
+            TimestampLookup(self._group, Wanted(timestamp_ms, self._start_offset, unindexed_offset, self._max_bytes), finish).by_time()
+        else:
+            self._lookup(timestamp_ms, -1, self._finish)
 
     def newest(self, timestamp_ms: int, base_offset: int) -> None:
         """Find the record with the largest timestamp. It was `timestamp_ms`, in the batch at `base_offset` (-1: deleted). If it is gone, search the

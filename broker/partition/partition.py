@@ -22,10 +22,12 @@ from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, Produ
 from broker.partition.reading import Reader
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.state import LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
+from broker.partition.survey import TimestampSurvey
 from broker.partition.transactions import TransactionIndex
 from broker.partition.verification import Then, TransactionGate, Verification, produce_error
 from broker.partition.waiters import FetchWaiters
 from broker.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, stored_batches
+from broker.records.contents import has_unset_timestamp
 from broker.records.control import Marker, MarkerEnd, markers_of
 from raft.api import Group, Proposal
 from wal.api import AppliedState, SegmentSummary
@@ -70,6 +72,7 @@ class Partition:
         "_waiters",
         "group_id",
         "index",
+        "survey",
         "topic",
         "topic_id",
     )
@@ -97,6 +100,7 @@ class Partition:
         self._applied_from = 0  # high watermark when the count of _applied_bytes began
         self._max_timestamp = -1
         self._max_timestamp_offset = -1
+        self.survey = TimestampSurvey(self._marks, self._end_survey)
         self._observer = context.observe(topic, index) if context.observe is not None else None
 
     def attach(self, group: Group) -> None:
@@ -153,6 +157,16 @@ class Partition:
         return self._appender.pending_bytes
 
     @property
+    def appended_ms(self) -> int:
+        """On the leader: wall time of the last append by a client, or of the election if that is later."""
+        return self._appender.appended_ms
+
+    @property
+    def received_expired(self) -> bool:
+        """Whether this replica has accepted a batch that was already older than retention.ms."""
+        return self._appender.received_expired
+
+    @property
     def waiting_appends(self) -> int:
         return self._appender.waiting
 
@@ -202,12 +216,15 @@ class Partition:
     def _apply_data(self, entry: Entry) -> None:
         offset = entry.base_offset
         newest_of_entry = -1
+        unset = False
         producers = self._producers
         markers: dict[int, MarkerEnd] | None = None
         for base_offset, _, attributes, delta, newest, producer_id, epoch, sequence in stored_batches(entry.chunks):
             if base_offset < offset:
                 check(False, f"{self.topic}-{self.index}: {entry!r} holds a batch at {base_offset}, expected {offset} or later")
             offset = base_offset + delta + 1
+            if newest <= 0:
+                unset = True
             if newest > newest_of_entry:
                 newest_of_entry = newest
                 if newest > self._max_timestamp:
@@ -218,12 +235,15 @@ class Partition:
                     markers = markers_of(entry.chunks) if markers is None else markers
                     end = markers.get(base_offset)
                     if end is not None:
-                        producers.apply_marker(producer_id, epoch, end, base_offset)
+                        producers.apply_marker(producer_id, epoch, end, base_offset, newest)
                 else:
                     producers.apply(producer_id, epoch, sequence, base_offset, offset - 1, newest, attributes & TRANSACTIONAL_BIT)
         end_offset = entry.base_offset + entry.record_count
         if offset > end_offset:
             check(False, f"{self.topic}-{self.index}: the batches of {entry!r} end at {offset}")
+        if unset and has_unset_timestamp(entry.chunks):
+            self.survey.end_offset = end_offset
+            newest_of_entry = -1
         entry.max_timestamp = newest_of_entry
         self._applied_bytes += entry.size
         self._marks.high_watermark = end_offset
@@ -261,7 +281,20 @@ class Partition:
 
     def segments(self) -> Sequence[SegmentSummary]:
         """Return the segments of this replica's log, the active one last."""
-        return self._group.log.segments()
+        segments = self._group.log.segments()
+        return self.survey.corrected(segments) if self.survey.end_offset > self._marks.log_start_offset else segments
+
+    def _newest(self) -> tuple[int, int]:
+        """The largest timestamp, and the base offset of the first batch with it (-1: deleted)."""
+        timestamp, offset = self.survey.newest
+        if timestamp < self._max_timestamp or self.survey.end_offset <= self._marks.log_start_offset:
+            return self._max_timestamp, self._max_timestamp_offset
+        return timestamp, offset if offset >= self._marks.log_start_offset else -1
+
+    def _end_survey(self) -> None:
+        self._max_timestamp, self._max_timestamp_offset = self._newest()  # compaction may have completed headers after they were applied
+        self.survey.end_offset = 0
+        self._captured = None
 
     def maybe_start_segment(self, active: SegmentSummary) -> bool:
         """Begin a new segment if `active`, the last of `segments`, is too old or too large, or if all of its records are deleted."""
@@ -322,6 +355,7 @@ class Partition:
                 self._max_timestamp_offset,
                 self._producers.applied,
                 transactions,
+                self.survey.end_offset,
             )
         )
         return own if self._observer is None else join_state(own, self._observer.capture())
@@ -348,6 +382,7 @@ class Partition:
         self._marks.log_start_offset = state.log_start_offset
         self._max_timestamp = state.max_timestamp
         self._max_timestamp_offset = state.max_timestamp_offset
+        self.survey.end_offset = state.survey_end_offset if self._observer is None else 0
         self._producers.restore(state.producers, state.transactions)
         self._reader.forget()  # the log may have been replaced too
         self._captured = None
@@ -391,8 +426,8 @@ class Partition:
         self._gate.enter(transactional_id, producer, add, then)
 
     def describe_producers(self) -> Iterable[ProducerDescription] | ErrorCode:
-        error = self._reader.fenced(-1)
-        return self._producers.describe() if error is ErrorCode.NONE else error
+        """Any replica answers with what it has applied, unless it is damaged."""
+        return ErrorCode.KAFKA_STORAGE_ERROR if self._group.log.quarantined else self._producers.describe()
 
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None:
         """Append the marker that ends a transaction. `done` as for `append_prepared`."""
@@ -457,16 +492,25 @@ class Partition:
             done(ErrorCode.NONE, -1, self.last_stable_offset if read_committed else marks.high_watermark, group.term)
         elif timestamp_ms in (EARLIEST, EARLIEST_LOCAL):
             done(ErrorCode.NONE, -1, marks.log_start_offset, self._epoch_at(marks.log_start_offset))
+        elif (timestamp_ms >= 0 or timestamp_ms == MAX_TIMESTAMP) and self.survey.delays_seeks:
+
+            def again(succeeded: bool) -> None:
+                if succeeded:
+                    self.list_offset(timestamp_ms, current_leader_epoch, read_committed, done)
+                else:
+                    done(ErrorCode.KAFKA_STORAGE_ERROR, -1, -1, -1)
+
+            self.survey.step(group, again)
         elif timestamp_ms == MAX_TIMESTAMP:
-            self._search(read_committed, done).newest(self._max_timestamp, self._max_timestamp_offset)
+            self._search(read_committed, done).newest(*self._newest())
         elif timestamp_ms == LATEST_TIERED:
             done(ErrorCode.NONE, -1, -1, -1)
         elif timestamp_ms < 0:
             done(ErrorCode.INVALID_REQUEST, -1, -1, -1)
-        elif timestamp_ms > self._max_timestamp:
+        elif timestamp_ms > self._newest()[0]:
             done(ErrorCode.NONE, -1, -1, -1)
         else:
-            self._search(read_committed, done).by_time(timestamp_ms)
+            self._search(read_committed, done).by_time(timestamp_ms, self.survey.first_offset_at(timestamp_ms))
 
     def _search(self, read_committed: bool, done: Callable[[ErrorCode, int, int, int], None]) -> OffsetSearch:
         marks = self._marks

@@ -1,13 +1,16 @@
-"""Work on the records of a request before they are appended, for topics that need it: reject null keys in compacted topics, and recompress.
+"""Checks and corrects the records of a request before they are appended, as Kafka's LogValidator does for every batch.
 
-This costs a decompression or a step per record, which other topics avoid. Everything but a small uncompressed batch runs on a thread, so that the
+Refuses malformed records, timestamps outside the topic's limits, and null keys in compacted topics. Corrects the largest timestamp in the header,
+offset deltas and the codec. Done for topics that compact, recompress or limit the age of timestamps, and for batches with a doubtful header.
+
+This costs a decompression and a step per record, which other batches avoid. Everything but a small uncompressed batch runs on a thread, so that the
 loop is not blocked. A partition's requests stay in order. There is no timeout; the append afterwards fails if leadership was lost meanwhile.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
@@ -15,9 +18,10 @@ from broker.partition.api import AppendResult, RecordProblem
 from broker.partition.config import MAX_ENTRY_BYTES, TopicConfig
 from broker.partition.context import PartitionContext
 from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchInfo, check_batches
-from broker.records.builder import recompress
-from broker.records.compression import CompressionError, TooLargeError, decompress
-from broker.records.keys import find_null_keys
+from broker.records.builder import rebuilt, renumbered
+from broker.records.compression import CompressionError, TooLargeError, compress, decompress
+from broker.records.contents import ANY_TIME, scan_records
+from broker.records.record_scan import RecordScan
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
@@ -36,7 +40,7 @@ Then = Callable[[memoryview, AppendResult | None], None]
 class Preparation:
     """The work for one request. `run` may be called on any thread."""
 
-    __slots__ = ("_config", "_expand", "_max_batch_bytes", "_place", "records", "refusal", "size", "then")
+    __slots__ = ("_allowed", "_config", "_expand", "_left_bytes", "_max_batch_bytes", "_place", "records", "refusal", "size", "then")
 
     def __init__(self, records: memoryview, config: TopicConfig, place: str, context: PartitionContext, then: Then) -> None:
         """`place`: topic and partition, for messages."""
@@ -46,6 +50,9 @@ class Preparation:
         self.then = then
         self._config = config
         self._place = place
+        self._left_bytes = DECOMPRESSED_BYTES_MAX if config.compression_codec else MAX_ENTRY_BYTES
+        now_ms = context.wall_time_ms()
+        self._allowed = ANY_TIME if config.log_append_time else (now_ms - config.timestamp_before_max_ms, now_ms + config.timestamp_after_max_ms)
         self._max_batch_bytes = context.max_decompressed_bytes
         self._expand: Callable[[int, Buffer, int], Buffer] = decompress
         if context.expansion is not None:
@@ -71,35 +78,52 @@ class Preparation:
             self.refusal = AppendResult(ErrorCode.INVALID_RECORD, message=str(undecodable))
 
     def _prepare(self) -> None:
-        config = self._config
-        batches = check_batches(self.records, config.max_message_bytes, MAX_ENTRY_BYTES)
-        if config.compacted:
-            problems = self._without_key(batches)
-            if problems:
-                text = f"The topic is compacted and requires keys; {len(problems)} records have none, nothing was appended."
-                self.refusal = AppendResult(ErrorCode.INVALID_RECORD, message=text, problems=problems)
-                return
-        codec = config.compression_codec
-        if codec >= 0 and any(batch.codec != codec for batch in batches):
-            most = DECOMPRESSED_BYTES_MAX if codec else MAX_ENTRY_BYTES
-            self.records, _ = recompress(self.records, batches, codec, self._max_batch_bytes, most, config.compression_level, self._expand)
-
-    def _without_key(self, batches: Sequence[BatchInfo]) -> list[RecordProblem]:
-        text = f"Compacted topic cannot accept message without key in topic partition {self._place}"
+        parts: list[Buffer] = []
+        changed = False
         problems: list[RecordProblem] = []
         before = 0
-        left = DECOMPRESSED_BYTES_MAX
-        for batch in batches:
-            start = batch.position + HEADER_BYTES
-            plain = self._expand(batch.codec, self.records[start : batch.position + batch.size], min(left, self._max_batch_bytes))
-            left -= len(plain)
-            places = find_null_keys(bytes(plain), batch.record_count, PROBLEMS_MAX - len(problems))
-            del plain  # before the next batch is decompressed
-            problems += [RecordProblem(before + place, text) for place in places]
-            if len(problems) >= PROBLEMS_MAX:
+        untimely = False
+        for batch in check_batches(self.records, self._config.max_message_bytes, MAX_ENTRY_BYTES):
+            sent = self.records[batch.position : batch.position + batch.size]
+            plain = bytes(self._expand(batch.codec, sent[HEADER_BYTES:], min(self._left_bytes, self._max_batch_bytes)))
+            self._left_bytes = max(self._left_bytes - len(plain), 0)
+            scan = scan_records(plain, batch.record_count, batch.base_timestamp, self._allowed, PROBLEMS_MAX)
+            problems += self._problems(scan, before)
+            untimely = untimely or bool(scan.untimely)
+            if not problems:
+                parts.append(self._corrected(sent, batch, plain, scan))
+                changed = changed or parts[-1] is not sent
+            elif len(problems) >= PROBLEMS_MAX:
                 break
             before += batch.record_count
-        return problems
+            del plain, scan  # before the next batch is decompressed
+        del problems[PROBLEMS_MAX:]
+        if untimely:
+            text = "Timestamps are outside the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms; nothing was appended."
+            self.refusal = AppendResult(ErrorCode.INVALID_TIMESTAMP, message=text, problems=problems)
+        elif problems:
+            text = f"The topic is compacted and requires keys; {len(problems)} records have none, nothing was appended."
+            self.refusal = AppendResult(ErrorCode.INVALID_RECORD, message=text, problems=problems)
+        elif changed:
+            self.records = memoryview(parts[0] if len(parts) == 1 else bytearray().join(parts))
+
+    def _problems(self, scan: RecordScan, before: int) -> list[RecordProblem]:
+        """The refused records of a batch. `before`: the number of records in earlier batches of the request."""
+        texts: dict[int, str] = {}
+        if scan.untimely:
+            texts = dict.fromkeys(scan.untimely, f"The timestamp is not between {max(self._allowed[0], 0)} and {self._allowed[1]}")
+        if scan.null_keys and self._config.compacted:
+            texts |= dict.fromkeys(scan.null_keys, f"Compacted topic cannot accept message without key in topic partition {self._place}")
+        return [RecordProblem(before + place, texts[place]) for place in sorted(texts)]
+
+    def _corrected(self, sent: memoryview, batch: BatchInfo, plain: bytes, scan: RecordScan) -> Buffer:
+        """The batch as it is stored: `sent` itself if nothing has to change."""
+        config = self._config
+        codec = batch.codec if config.compression_codec < 0 else config.compression_codec
+        if codec != batch.codec or not scan.in_order:
+            body = compress(codec, plain if scan.in_order else renumbered(plain, batch.record_count), config.compression_level)
+            return rebuilt(sent, codec, body, scan.max_timestamp)
+        return sent if scan.max_timestamp == batch.max_timestamp else rebuilt(sent, codec, sent[HEADER_BYTES:], scan.max_timestamp)
 
 
 class Preparer:

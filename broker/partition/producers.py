@@ -36,7 +36,7 @@ class ProducerEntry(NamedTuple):
     """One producer in its newest epoch. `batches`: ascending, at most five, none after a marker that began the epoch.
 
     `first_offset`: start of its open transaction, -1 = none. `coordinator_epoch`: of its last marker, -1 = none. `last_offset`: of its last batch or
-    marker.
+    marker. `timestamp`: of that batch or marker if it is not in `batches`, otherwise -1.
     """
 
     epoch: int
@@ -44,6 +44,7 @@ class ProducerEntry(NamedTuple):
     last_offset: int
     first_offset: int = -1
     coordinator_epoch: int = -1
+    timestamp: int = -1
 
     def find(self, base_sequence: int, last: int) -> AppendedBatch | None:
         for batch in reversed(self.batches):
@@ -64,16 +65,17 @@ def advance(entry: ProducerEntry | None, epoch: int, batch: AppendedBatch, trans
     batches = entry.batches if entry is not None and entry.epoch == epoch else ()
     if batch.base_sequence >= 0:
         batches = (*batches[1 - REMEMBERED_BATCHES :], batch)
+    timestamp = -1 if batch.base_sequence >= 0 else batch.timestamp
     if entry is None:
-        return ProducerEntry(epoch, batches, batch.last_offset, batch.base_offset if transactional else -1)
+        return ProducerEntry(epoch, batches, batch.last_offset, batch.base_offset if transactional else -1, -1, timestamp)
     first_offset = batch.base_offset if transactional and entry.first_offset < 0 else entry.first_offset
-    return ProducerEntry(epoch, batches, batch.last_offset, first_offset, entry.coordinator_epoch)
+    return ProducerEntry(epoch, batches, batch.last_offset, first_offset, entry.coordinator_epoch, timestamp)
 
 
-def end_transaction(entry: ProducerEntry | None, epoch: int, coordinator_epoch: int, offset: int) -> ProducerEntry:
+def end_transaction(entry: ProducerEntry | None, epoch: int, coordinator_epoch: int, offset: int, timestamp: int = -1) -> ProducerEntry:
     """Return the producer's state after a marker at `offset`. A new epoch drops the old batches: the next one starts at sequence 0 (KIP-890)."""
     batches = entry.batches if entry is not None and entry.epoch == epoch else ()
-    return ProducerEntry(epoch, batches, offset, -1, coordinator_epoch)
+    return ProducerEntry(epoch, batches, offset, -1, coordinator_epoch, timestamp)
 
 
 class ProducerDescription(NamedTuple):
@@ -113,6 +115,8 @@ class ProducerTable:
         """All producers, as applied. The result may be read in several turns of the event loop."""
         for producer_id, entry in dict(self.applied).items():
             sequence, timestamp = (entry.batches[-1].last_sequence, entry.batches[-1].timestamp) if entry.batches else (-1, -1)
+            if entry.timestamp >= 0:
+                timestamp = entry.timestamp
             yield ProducerDescription(producer_id, entry.epoch, sequence, timestamp, entry.coordinator_epoch, entry.first_offset)
 
     def is_open(self, producer_id: int, epoch: int) -> bool:
@@ -231,9 +235,9 @@ class ProducerTable:
         if self.overlay:
             self._shrink_overlay(producer_id, last_offset)
 
-    def apply_marker(self, producer_id: int, epoch: int, end: MarkerEnd, offset: int) -> None:
+    def apply_marker(self, producer_id: int, epoch: int, end: MarkerEnd, offset: int, timestamp: int = -1) -> None:
         known = self.applied.get(producer_id)
-        self.applied[producer_id] = end_transaction(known, epoch, end.coordinator_epoch, offset)
+        self.applied[producer_id] = end_transaction(known, epoch, end.coordinator_epoch, offset, timestamp)
         self.transactions.ended(producer_id, offset, end.commit)
         self._maybe_forget()
         if self.overlay:

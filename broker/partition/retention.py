@@ -7,6 +7,8 @@ The rules for topics are those of Apache Kafka (`UnifiedLog.deleteOldSegments`):
 - Records without timestamps are as old as the end of their segment. Kafka uses the time of the last write to the file.
 - The active segment is no exception. With retention.bytes=0, or in an idle partition, everything is deleted.
 
+Kafka checks only at its interval, so records that arrive expired can be read for a while. We check more often, and `Grace` gives that time.
+
 Internal topics have no retention settings. Each of their segments begins with the whole state of the coordinator, so old ones are not needed.
 """
 
@@ -31,7 +33,16 @@ class Deletion(NamedTuple):
     reason: str
 
 
-def expired(segments: Sequence[SegmentSummary], log_start_offset: int, high_watermark: int, config: TopicConfig, now_ms: int) -> Deletion | None:
+class Grace(NamedTuple):
+    """Nothing is deleted by age until it was stored for `length_ms`, or retention.ms if that is less. No record arrived after `appended_ms`."""
+
+    length_ms: int
+    appended_ms: int
+
+
+def expired(
+    segments: Sequence[SegmentSummary], log_start_offset: int, high_watermark: int, config: TopicConfig, now_ms: int, grace: Grace | None = None
+) -> Deletion | None:
     """Return what the settings of a topic delete now, None if nothing. `segments`: all of the log, the active one last. `now_ms`: wall clock."""
     held = [segment for segment in segments if segment.end_offset > log_start_offset]  # the files of the others are about to be removed
     committed = sum(segment.end_offset <= high_watermark for segment in held)
@@ -47,6 +58,8 @@ def expired(segments: Sequence[SegmentSummary], log_start_offset: int, high_wate
     by_size = count
     if config.retention_ms >= 0:
         while count < committed and now_ms - _newest_ms(held, count, now_ms) > config.retention_ms:
+            if grace and now_ms - min(ended_ms(held, count, now_ms), grace.appended_ms) < min(grace.length_ms, config.retention_ms):
+                break
             count += 1
         if count > by_size:
             reasons.append(f"older than retention.ms={config.retention_ms}")
@@ -62,8 +75,13 @@ def _newest_ms(segments: Sequence[SegmentSummary], at: int, now_ms: int) -> int:
     """Time of the newest record in a segment."""
     if segments[at].max_timestamp >= 0:
         return segments[at].max_timestamp
-    ended_ms = segments[at + 1].created_ms if at + 1 < len(segments) else -1
-    return ended_ms if ended_ms >= 0 else now_ms
+    return ended_ms(segments, at, now_ms)
+
+
+def ended_ms(segments: Sequence[SegmentSummary], at: int, now_ms: int) -> int:
+    """A time when all records of a segment were stored: that of the next segment's creation, if it is known."""
+    created_ms = segments[at + 1].created_ms if at + 1 < len(segments) else -1
+    return created_ms if created_ms >= 0 else now_ms
 
 
 def superseded(segments: Sequence[SegmentSummary], log_start_offset: int, high_watermark: int) -> Deletion | None:

@@ -5,6 +5,8 @@ coordinator_epoch], …], aborted], batch = [base_sequence, last_sequence, base_
 i64 (producer id, first offset, last offset, last stable offset). Producers are in the order of their first batch in the log, so that equal states
 have equal bytes on all replicas. State 1, without transactions, lacks `aborted` and the last three fields of a producer.
 In the state that begins a segment, `aborted` may be empty: a log that begins there has no record of those transactions.
+Two fields may follow, which version 0.1.0 skips: `timestamp` at the end of a producer, and `survey_end_offset` at the end of the state (see
+`broker.partition.survey`; if it is missing, the high watermark). Each replica resets the latter by itself, so it may differ between them.
 Command 1: [version, type, …]. Type 1 = log start: offset. Type 2 = expiry of producers: their ids.
 
 To change a format, add a version, keep reading the old ones, and write the old one until every node of a cluster can read the new one.
@@ -38,6 +40,7 @@ class PartitionState(NamedTuple):
     max_timestamp_offset: int
     producers: dict[int, ProducerEntry]
     transactions: TransactionIndex
+    survey_end_offset: int = 0
 
 
 class LogStart(NamedTuple):
@@ -64,10 +67,11 @@ class _StoredProducer(msgspec.Struct, frozen=True, array_like=True):
     last_offset: int = -1
     first_offset: int = -1
     coordinator_epoch: int = -1
+    timestamp: int = -1
 
     def entry(self) -> ProducerEntry:
         last_offset = self.last_offset if self.last_offset >= 0 or not self.batches else self.batches[-1].last_offset
-        return ProducerEntry(self.epoch, tuple(self.batches), last_offset, self.first_offset, self.coordinator_epoch)
+        return ProducerEntry(self.epoch, tuple(self.batches), last_offset, self.first_offset, self.coordinator_epoch, self.timestamp)
 
 
 class _StoredState(msgspec.Struct, frozen=True, array_like=True):
@@ -78,6 +82,7 @@ class _StoredState(msgspec.Struct, frozen=True, array_like=True):
     max_timestamp_offset: int
     producers: list[_StoredProducer]
     aborted: bytes = b""
+    survey_end_offset: int = -1
 
 
 _state_decoder = msgspec.msgpack.Decoder(_StoredState)
@@ -101,7 +106,7 @@ class StateEncoder:
             known[producer_id] = found
         self._known = known
         producers = [raw for _, raw in known.values()]
-        return _encoder.encode((STATE_VERSION, *state[:4], producers, state.transactions.aborted.encode()))
+        return _encoder.encode((STATE_VERSION, *state[:4], producers, state.transactions.aborted.encode(), state.survey_end_offset))
 
 
 def decode_state(data: bytes) -> PartitionState:
@@ -115,7 +120,10 @@ def decode_state(data: bytes) -> PartitionState:
     table = {producer.producer_id: producer.entry() for producer in stored.producers}
     opened = ((producer_id, entry.first_offset) for producer_id, entry in table.items() if entry.first_offset >= 0)
     transactions = TransactionIndex(opened, AbortedIndex.decode(stored.aborted))
-    return PartitionState(stored.high_watermark, stored.log_start_offset, stored.max_timestamp, stored.max_timestamp_offset, table, transactions)
+    survey_end = stored.survey_end_offset if stored.survey_end_offset >= 0 else stored.high_watermark
+    return PartitionState(
+        stored.high_watermark, stored.log_start_offset, stored.max_timestamp, stored.max_timestamp_offset, table, transactions, survey_end
+    )
 
 
 def without_aborted(data: bytes) -> bytes:

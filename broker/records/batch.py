@@ -7,6 +7,7 @@ base_sequence 53 i32 · record count 57 i32 · records 61.
 
 The record count of a compressed batch is compared with last_offset_delta only. Kafka decompresses every batch, which would cost more here than the
 rest of a produce request. A wrong count harms only the readers of that batch, because offsets follow the header on every replica.
+`broker.partition.preparing` says which batches are checked record by record.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import crc32c
 
@@ -15,10 +15,10 @@ from broker.records.batch import (
     MAGIC,
     NO_PRODUCER_ID,
     NO_TIMESTAMP,
-    BatchInfo,
 )
-from broker.records.compression import compress, decompress
+from broker.records.compression import compress
 from broker.records.reader import Record
+from broker.records.record_scan import unsigned
 from wal.entry import Buffer
 
 
@@ -71,42 +71,29 @@ def seal(batch: bytearray) -> None:
     batch[17:21] = crc32c.crc32c(memoryview(batch)[CRC_START:]).to_bytes(4, "big")
 
 
-def recompress(
-    records: memoryview,
-    batches: Sequence[BatchInfo],
-    codec: int,
-    max_bytes: int,
-    max_total_bytes: int,
-    level: int | None = None,
-    expand: Callable[[int, Buffer, int], Buffer] = decompress,
-) -> tuple[memoryview, list[BatchInfo]]:
-    """Compress batches with another codec, for compression.type other than producer. Records are not parsed.
+def rebuilt(batch: Buffer, codec: int, body: Buffer, max_timestamp: int) -> bytearray:
+    """Return `batch` with another largest timestamp, and with the records `body`, which are compressed with `codec`."""
+    fields = list(HEADER.unpack_from(batch))
+    fields[1] = HEADER_BYTES + len(body) - LOG_OVERHEAD_BYTES
+    fields[5] = (fields[5] & ~CODEC_MASK) | codec
+    fields[8] = max_timestamp
+    made = bytearray(HEADER.pack(*fields))
+    made += body
+    seal(made)
+    return made
 
-    `max_bytes` limits each decompressed batch, `max_total_bytes` all of them. `level`: see `compress`. Raises CompressionError if a batch cannot be
-    decompressed.
-    """
-    left = max_total_bytes
+
+def renumbered(records: bytes, count: int) -> bytearray:
+    """Return `count` well-formed, decompressed records with the offset deltas 0, 1, 2 …"""
     output = bytearray()
-    changed: list[BatchInfo] = []
-    for info in batches:
-        position = len(output)
-        batch = records[info.position : info.position + info.size]
-        if info.codec == codec:
-            output += batch
-        else:
-            plain = expand(info.codec, batch[HEADER_BYTES:], min(left, max_bytes))
-            left -= len(plain)
-            body: Buffer = compress(codec, plain, level)
-            del plain  # before the next batch is decompressed
-            fields = list(HEADER.unpack_from(batch))
-            fields[1] = HEADER_BYTES + len(body) - LOG_OVERHEAD_BYTES
-            fields[5] = (info.attributes & ~CODEC_MASK) | codec
-            made = bytearray(HEADER.pack(*fields))
-            made += body
-            seal(made)
-            output += made
-        changed.append(info._replace(position=position, size=len(output) - position, attributes=(info.attributes & ~CODEC_MASK) | codec))
-    return memoryview(output), changed
+    end = 0
+    for place in range(count):
+        length, start = unsigned(records, end)
+        end = start + (length >> 1)
+        delta_at = unsigned(records, start + 1)[1]
+        body = records[start:delta_at] + _varint(place) + records[unsigned(records, delta_at)[1] : end]
+        output += _varint(len(body)) + body
+    return output
 
 
 def _encode(record: Record, base_timestamp: int, offset_delta: int) -> bytes:

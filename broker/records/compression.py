@@ -46,7 +46,7 @@ _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_UNCOMPRESSED = 0x80000000
 _PIECE_BYTES = 256 * 1024
 _ZSTD_STEP_BYTES_MIN, _ZSTD_STEP_BYTES_MAX = 16, 512
-_ZSTD_WINDOW_BYTES = 64 * 1024 * 1024
+_ZSTD_WINDOW_BYTES = 128 * 1024 * 1024  # level 22 announces this in a stream of unknown size; only the part that is filled takes memory
 STREAMS_MAX = 100
 """Of gzip or zstd in one batch. Clients send one; each further one costs a copy of the rest."""
 LZ4_LEVEL_DEFAULT = 9
@@ -116,22 +116,22 @@ def _unsnappy(data: memoryview, max_bytes: int) -> Buffer:
     return output.getvalue()
 
 
-def _unsnappy_block(block: memoryview, max_bytes: int, before: int) -> bytearray:
+def _unsnappy_block(block: memoryview, max_bytes: int, before: int) -> bytes:
     size = cramjam.snappy.decompress_raw_len(block)
     if before + size > max_bytes:
         raise _too_large(max_bytes)
-    output = bytearray(size)
-    if cramjam.snappy.decompress_raw_into(block, output) != size:
+    output = BytesIO(bytes(size))
+    if cramjam.snappy.decompress_raw_into(block, output.getbuffer()) != size:
         raise CompressionError("snappy block is shorter than announced")
-    return output
+    return output.getvalue()
 
 
-def _unlz4(data: Buffer, max_bytes: int) -> memoryview:
+def _unlz4(data: Buffer, max_bytes: int) -> bytes:
     capacity = min(max_bytes, max(_MIN_BUFFER_BYTES, 4 * len(data)))
     while True:
-        output = bytearray(capacity)
+        output = BytesIO(bytes(capacity))  # unlike a bytearray, it becomes bytes without a copy
         try:
-            size = cramjam.lz4.decompress_into(data, output)
+            size = cramjam.lz4.decompress_into(data, output.getbuffer())
         except cramjam.DecompressionError as cause:
             if "whole buffer" not in str(cause):
                 raise
@@ -142,7 +142,8 @@ def _unlz4(data: Buffer, max_bytes: int) -> memoryview:
             continue
         except OSError as cause:
             raise CompressionError(f"lz4 stream is damaged: {cause}") from cause
-        return memoryview(output)[:size]
+        output.truncate(size)
+        return output.getvalue()
 
 
 def _unzstd(data: Buffer, max_bytes: int) -> bytes:

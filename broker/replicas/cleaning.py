@@ -132,7 +132,10 @@ class Cleaning:
         if log.quarantined or log.active_segment().first_index > partition.group.applied_index + 1:
             return None  # damaged, or still reading committed entries: their files must stay
         end_offset = self._ends.get(partition.group_id, (partition, -1))[1]
-        return scope_of(log.sealed_segments(), partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms())
+        sealed = log.sealed_segments()
+        if partition.survey.end_offset:
+            sealed = partition.segments()[: len(sealed)]
+        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms())
 
     def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")

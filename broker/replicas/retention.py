@@ -16,7 +16,8 @@ from broker.errors import ErrorCode
 from broker.partition.cleaning.scope import dirty_ratio
 from broker.partition.observer import Observer
 from broker.partition.partition import Partition
-from broker.partition.retention import Deletion, expired, superseded
+from broker.partition.retention import Deletion, Grace, expired, superseded
+from broker.replicas.surveys import Surveys
 from wal.api import SegmentSummary
 from wal.entry import GroupId
 
@@ -60,7 +61,9 @@ class Retention:
         "_proposed",
         "_round",
         "_soon",
+        "_surveys",
         "_wall_time_ms",
+        "_warned",
         "deleted",
         "topics",
     )
@@ -74,6 +77,8 @@ class Retention:
         self._round: list[GroupId] = []
         self._soon: OrderedDict[GroupId, None] = OrderedDict()
         self._proposed: set[GroupId] = set()
+        self._warned: set[str] = set()
+        self._surveys = Surveys()
         self._counting: dict[str, TopicLogs] = {}
         self.topics: Mapping[str, TopicLogs] = {}
         self.deleted: dict[str, Deleted] = {}
@@ -101,6 +106,7 @@ class Retention:
             if not self._round:
                 self.topics, self._counting = self._counting, {}
                 self.deleted = {topic: total for topic, total in self.deleted.items() if topic in self.topics}
+        self._surveys.run(partitions)
 
     def _begin_round(self, now_ms: int, partitions: Mapping[GroupId, Partition]) -> None:
         self._next_round_ms = now_ms + min(ROUND_MS, self._check_interval_ms)
@@ -108,11 +114,15 @@ class Retention:
         if self._checks:
             self._next_check_ms = now_ms + self._check_interval_ms
         self._round = list(partitions)
+        if self._warned and self._checks:
+            self._warned &= {partition.topic for partition in partitions.values()}
         if not self._round:
             self.topics, self.deleted = {}, {}
 
     def _visit(self, partition: Partition) -> int:
         """Begin a new segment if it is time, delete expired records, and count the bytes. Returns the number of segments."""
+        if partition.survey.pending:
+            self._surveys.add(partition.group_id)
         segments = partition.segments()
         if partition.maybe_start_segment(segments[-1]):
             segments = partition.segments()
@@ -137,7 +147,8 @@ class Retention:
         if partition.observer is not None:
             self._renew(partition, partition.observer, superseded(segments, start, end) if partition.observer.may_trim() else None)
         elif config.deletes:
-            found = expired(segments, start, end, config, self._wall_time_ms())
+            self._maybe_warn(partition)
+            found = expired(segments, start, end, config, self._wall_time_ms(), Grace(self._check_interval_ms, partition.appended_ms))
         if found is not None:
             self._propose(partition, found)
 
@@ -162,6 +173,18 @@ class Retention:
         except Exception:
             self._proposed.discard(partition.group_id)
             raise
+
+    def _maybe_warn(self, partition: Partition) -> None:
+        retention_ms = partition.config.retention_ms
+        if partition.received_expired and retention_ms >= 0 and partition.topic not in self._warned:
+            self._warned.add(partition.topic)
+            log.warning(
+                "topic %s has received records whose timestamps are already older than retention.ms=%d; they may be deleted %d ms after they "
+                "arrived. To keep them, raise retention.ms. To count from the arrival in future, set message.timestamp.type=LogAppendTime",
+                partition.topic,
+                retention_ms,
+                min(retention_ms, self._check_interval_ms),
+            )
 
     def _on_deleted(self, partition: Partition, deletion: Deletion, start: int, error: ErrorCode, log_start_offset: int) -> None:
         self._proposed.discard(partition.group_id)

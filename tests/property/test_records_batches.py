@@ -10,10 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.errors import KafkaError
-from broker.records import keys
+from broker.records import contents
 from broker.records.batch import HEADER_BYTES, check_batches, max_timestamp, stamp, stored_batches
-from broker.records.builder import build_batch, recompress, seal
+from broker.records.builder import build_batch, seal
 from broker.records.reader import Record, RecordError, read_batch, read_batches
+from tests.unit.partition.preparation import prepared
 
 LIMIT = 1 << 20
 field = st.none() | st.binary(max_size=40)
@@ -28,7 +29,8 @@ def test_batch_round_trip_with_recompression(batches: list[bytearray], base_offs
     before = list(read_batches(records))
     infos = check_batches(records, LIMIT, LIMIT)
     assert [b.size for b in infos] == [len(b) for b in batches]
-    packed, infos = recompress(records, infos, codec, LIMIT, LIMIT)
+    packed = prepared(records, codec, LIMIT)
+    infos = check_batches(packed, LIMIT, LIMIT)
     end = stamp(packed, infos, base_offset, 3)
     after = list(read_batches(packed))
     assert [r.offset for r in after] == list(range(base_offset, end))
@@ -74,16 +76,19 @@ CONTENT = st.none() | st.binary(max_size=200)
 
 
 @given(st.lists(st.tuples(CONTENT, CONTENT, st.integers(0, 2**40)), min_size=1, max_size=30), st.data())
-def test_find_null_keys(records: list[tuple[bytes | None, bytes | None, int]], data: st.DataObject) -> None:
+def test_scan_finds_null_keys_and_timestamps(records: list[tuple[bytes | None, bytes | None, int]], data: st.DataObject) -> None:
     batch = build_batch([Record(0, timestamp, key, value, (("h", b"x"),)) for key, value, timestamp in records])
     body, count = bytes(batch[HEADER_BYTES:]), len(records)
     expected = [place for place, (key, _, _) in enumerate(records) if key is None]
-    with mock.patch.object(keys, "RECORDS_PER_STEP", 7):
-        assert keys.find_null_keys(body, count, 100) == expected
-        assert keys.find_null_keys(body, count, 1) == expected[:1]
+    times = [timestamp for _, _, timestamp in records]
+    with mock.patch.object(contents, "RECORDS_PER_STEP", 7):
+        scan = contents.scan_records(body, count, times[0], (100, 2**30), 100)
+        assert (scan.null_keys, scan.max_timestamp, scan.in_order) == (expected, max(times), True)
+        assert scan.untimely == [place for place, timestamp in enumerate(times) if not 100 <= timestamp <= 2**30]
+        assert contents.scan_records(body, count, 0, most=1).null_keys == expected[:1]
         for wrong in (count + 1, count - 1):
             with pytest.raises(KafkaError):
-                keys.find_null_keys(body, wrong, 100)
+                contents.scan_records(body, wrong, 100)
         place = data.draw(st.integers(0, len(body) - 1))
         with contextlib.suppress(KafkaError):  # nothing else, whatever the bytes are
-            keys.find_null_keys(body[:place] + bytes([data.draw(st.integers(0, 255))]) + body[place + 1 :], count, 100)
+            contents.scan_records(body[:place] + bytes([data.draw(st.integers(0, 255))]) + body[place + 1 :], count, 100)

@@ -166,4 +166,4 @@ def test_all_partitions_share_a_limit_for_highly_compressed_batches(aside: Aside
 def test_batches_do_not_grow_while_too_much_is_pending(aside: Aside) -> None:
     replica = with_thread(aside, TopicConfig(compression_codec=0), overfull=lambda: True)
     assert outcome(aside, replica, keyed(b"a", codec=4, size=20_000)) is ErrorCode.REQUEST_TIMED_OUT
-    assert outcome(aside, replica, keyed(b"a", size=20_000)) is ErrorCode.NONE
+    assert replica.produce(keyed(b"a", size=20_000)).error is ErrorCode.NONE

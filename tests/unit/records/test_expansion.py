@@ -10,10 +10,10 @@ import zstandard
 from broker.errors import KafkaError
 from broker.memory import MemoryBudget
 from broker.records import expansion
-from broker.records.batch import check_batches
-from broker.records.builder import build_batch, recompress
+from broker.records.builder import build_batch
 from broker.records.compression import STREAMS_MAX, Codec, CompressionError, TooLargeError, compress, decompress
 from broker.records.reader import Record
+from tests.unit.partition.preparation import prepared
 
 MIB = 1 << 20
 
@@ -67,10 +67,9 @@ def test_large_batches_are_retried_while_memory_is_short() -> None:
 def test_recompression_holds_the_records_of_one_batch_once(codec: Codec) -> None:
     """It held them twice, and those of the batch before."""
     records = memoryview(build_batch([Record(0, 0, b"key", bytes(8 * MIB))], codec) * 2)
-    batches = check_batches(records, MIB, 16 * MIB)
     tracemalloc.start()
     try:
-        recompress(records, batches, Codec.LZ4 if codec == Codec.GZIP else Codec.GZIP, 9 * MIB, 64 * MIB)
+        prepared(records, Codec.LZ4 if codec == Codec.GZIP else Codec.GZIP, 9 * MIB)
         assert tracemalloc.get_traced_memory()[1] < 12 * MIB
     finally:
         tracemalloc.stop()
