@@ -51,6 +51,7 @@ def doctor(
         findings += _names_and_ports(members)
         findings += check_advertised(info, members, session.access, session.timeout_s)
         findings += _versions(members)
+        findings += _replicas(admin.get("/admin/cluster/partitions"), members)
         findings += [Finding("security", WARNING, *text.partition("; ")[::2]) for text in info.get("security_warnings", ())]
         findings += _flushes(admin.metrics())
         if runs_here(info):
@@ -145,6 +146,12 @@ def _connections(member: Mapping[str, Any], alone: bool) -> Iterator[Finding]:
     ):
         if port:
             yield check_connection(name, f"{address}:{port}", what, f"start the node, or open port {port} in its firewall")
+
+
+def _replicas(partitions: Sequence[Mapping[str, Any]], members: Sequence[Mapping[str, Any]]) -> list[Finding]:
+    from cli.ctl.redundancy import at_risk, warnings
+
+    return warnings(at_risk(partitions), [one["node_id"] for one in members])
 
 
 def _versions(members: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
