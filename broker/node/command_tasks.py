@@ -18,6 +18,7 @@ from broker.config import NodeConfig
 from broker.node.local_tasks import TaskState
 from broker.node.problems import named
 from broker.node.refused import Refused
+from raft.address import join_address
 from wal.errors import InvariantError
 
 ARCHIVE = "diagnostics.tar.gz"
@@ -39,7 +40,9 @@ async def collect(config: NodeConfig, state: TaskState) -> str:
     """Save the state of all nodes as ARCHIVE in the data directory."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(config.admin_host, config.admin_host)
     path, unfinished = config.data_dir / ARCHIVE, config.data_dir / f"{ARCHIVE}.new"
-    result = await _run(state, "collect-diagnostics", "--admin", f"{host}:{config.admin_port}", "--output", str(unfinished), token=config.admin.token)
+    result = await _run(
+        state, "collect-diagnostics", "--admin", join_address(host, config.admin_port), "--output", str(unfinished), token=config.admin.token
+    )
     await asyncio.to_thread(unfinished.replace, path)
     state.done = state.total = result["nodes"]
     return f"{len(result['findings'])} findings; download /admin/diagnostics from node {config.node_id}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import ipaddress
 import os
 import shutil
 import socket
@@ -30,15 +29,6 @@ REMOTE = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "ceph", "glusterfs")
 _NOT_SYNCHRONIZED = 5
 
 
-def is_loopback(host: str) -> bool:
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return False
-
-
 def runs_here(info: Mapping[str, Any]) -> bool:
     """Whether the node with this /admin/node/info runs on this machine."""
     try:
@@ -53,15 +43,12 @@ def check_connection(node: str, address: str, what: str, remedy: str) -> Finding
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     try:
-        found = socket.getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
+        socket.getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
     except (OSError, ValueError):
         return Finding("names", PROBLEM, f"{node}: {host} cannot be resolved", f"add {host} to the DNS or to /etc/hosts, or correct the address")
     start = time.perf_counter()
-    family, _, _, _, target = found[0]
     try:
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            probe.settimeout(CONNECT_TIMEOUT_S)
-            probe.connect(target)
+        socket.create_connection((host, int(port)), CONNECT_TIMEOUT_S).close()  # tries each address of the name, as clients do
     except TimeoutError:
         return Finding("ports", PROBLEM, f"{node}: {address} ({what}) does not respond; a firewall may drop packets", remedy)
     except OSError as error:

@@ -14,6 +14,7 @@ from broker.protocol.message import Message
 from broker.security.credentials import PLAIN
 from cli.kafka.errors import check
 from cli.kafka.login import Access, Login, ScramClient, plain_token
+from raft.address import join_address
 
 MAX_RESPONSE_BYTES = 256 << 20
 """Larger lengths come from other services: "HTTP" read as a length is 1.2 GB."""
@@ -36,7 +37,7 @@ class Connection:
     the login fails."""
 
     def __init__(self, host: str, port: int, seconds: float = 10.0, client_id: str = "kraft-ctl", access: Access = OPEN) -> None:
-        self.address = f"{host}:{port}"
+        self.address = join_address(host, port)
         self._client_id = client_id.encode()
         self._socket = socket.create_connection((host, port), seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -33,6 +33,7 @@ class Brokers:
         self.needs_login: bool = handover["needs_login"]
         self._servers = parse_servers(handover["kafka"])
         self._hosts = {int(node): host for node, host in handover["hosts"].items()}
+        self._ports = {int(node): port for node, port in handover.get("ports", {}).items()}
         self._tls: Mapping[str, str] = handover.get("tls", {})
         self._login: Login | None = None
 
@@ -41,7 +42,7 @@ class Brokers:
             tls = _context(tuple(Path(name).stat().st_mtime_ns for name in self._tls.values() if name), **self._tls) if self._tls else None
         except OSError as error:
             raise UnreachableError(f"check kafka_tls.live_ca_file and the node's certificate: {error}") from error
-        return Client(self._servers, hosts=self._hosts, access=Access(login or self._login, tls))
+        return Client(self._servers, hosts=self._hosts, ports=self._ports, access=Access(login or self._login, tls))
 
     def log_in(self, user: str, password: str, mechanism: str | None) -> None:
         """Without `mechanism`, use the strongest that the broker accepts. Raises RefusedError or UnreachableError."""

@@ -12,7 +12,16 @@ from raft.core.cluster_id import next_recovery
 from raft.transport import calls
 from raft.transport import chronik_cluster_pb2 as pb
 from raft.transport import chronik_cluster_pb2_grpc as rpc
-from raft.transport.options import BUSY_CODE, FAILED_CODE, UNKNOWN_METHOD_CODE, WRONG_CLUSTER_CODE, RemoteError, UnreachableError
+from raft.transport.options import (
+    BUSY_CODE,
+    FAILED_CODE,
+    UNKNOWN_METHOD_CODE,
+    WRONG_CLUSTER_CODE,
+    NetworkConfig,
+    RemoteError,
+    UnreachableError,
+    channel_options,
+)
 from tests.unit.raft.transport.harness import CLUSTER, Node, introduce
 from wal.errors import DataDirectoryError
 
@@ -45,6 +54,11 @@ async def test_calls_by_id_by_address_and_to_ourselves(make_node: MakeNode) -> N
     assert await one.network.call(two.address, "echo", bytes(5 << 20), 5000) == b"1:" + bytes(5 << 20)
     assert await one.network.call(1, "echo", b"me") == b"1:me"
     assert await asyncio.gather(*(one.network.call(2, "echo", b"%d" % i) for i in range(50))) == [b"1:%d" % i for i in range(50)]
+
+
+def test_a_name_is_resolved_as_often_as_a_connection_is_tried() -> None:
+    options = dict(channel_options(NetworkConfig()))
+    assert options["grpc.dns_min_time_between_resolutions_ms"] <= options["grpc.max_reconnect_backoff_ms"]
 
 
 async def test_errors_of_the_method_are_returned(make_node: MakeNode, caplog: pytest.LogCaptureFixture) -> None:
