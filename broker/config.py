@@ -31,7 +31,7 @@ class Seed(NamedTuple):
 class RaftConfig:
     """Raft. An election timeout is random between election_timeout_ms and election_timeout_ms_max.
 
-    Invariant: heartbeat_interval_ms < election_timeout_ms / 10.
+    Invariant: heartbeat_interval_ms <= election_timeout_ms / 10.
     """
 
     election_timeout_ms: int = 1_000

@@ -36,7 +36,10 @@ AdminPortFlag = Annotated[str | None, typer.Option("--admin-port", help="HTTP po
 AdminHostFlag = Annotated[str | None, typer.Option("--admin-host", help="Address that the admin listener binds.")]
 DataDirFlag = Annotated[str | None, typer.Option("--data-dir", help="Data directory.")]
 AdvertisedHostFlag = Annotated[
-    str | None, typer.Option("--advertised-host", help="Host name announced to clients. Default: the address they connected to.")
+    str | None,
+    typer.Option(
+        "--advertised-host", help="Host or host:port for clients. Default: the host of the Raft address; on a single machine, the one that they used."
+    ),
 ]
 NodeIdFlag = Annotated[str | None, typer.Option("--node-id", help="Id of this node in its cluster, 0 to 65535.")]
 NodeAddrFlag = Annotated[str | None, typer.Option("--node-addr", help="Address that the Raft listener binds, as host:port.")]
@@ -68,6 +71,21 @@ def _settings(config: str | None, flags: dict[str, Any], extra: Sequence[str] | 
     given: dict[str, Any] = {name: value for name, value in flags.items() if value not in (None, [])}
     given.update(_pairs(extra, "--set"))
     return load(given, os.environ, find_file(config, os.environ), _pairs(kafka, "--kafka-setting"))
+
+
+def _warn(settings: Settings) -> None:
+    for warning in settings.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+
+
+def _path(typed: Path, flag: str) -> Path:
+    from cli.config import ConfigError
+    from cli.values.path import read_path
+
+    try:
+        return read_path(str(typed))
+    except ValueError as error:
+        raise ConfigError([f"{flag} {error}"]) from None
 
 
 def _text_or_json(output_format: str) -> str:
@@ -153,25 +171,13 @@ def dev(
     kafka_setting: KafkaSettingFlag = None,
 ) -> None:
     """Run a cluster as local processes on loopback. Ctrl-C stops it."""
-    from broker.errors import KafkaError
-    from broker.settings import BROKER_SETTINGS, validate_broker_config
-    from cli.config import ConfigError, nearest
+    from cli.config import load
     from cli.dev import DevOptions, run
 
     settings = _pairs(kafka_setting, "--kafka-setting")
-    problems = []
-    for name, value in settings.items():
-        if name not in BROKER_SETTINGS:
-            problems.append(f"unknown Kafka setting '{name}' (flag){nearest(name, BROKER_SETTINGS)}")
-            continue
-        try:
-            validate_broker_config(name, value)
-        except KafkaError as error:
-            problems.append(error.message)
-    if problems:
-        raise ConfigError(problems)
+    _warn(load({}, {}, None, settings))
     _text_or_json(output_format)
-    raise typer.Exit(run(DevOptions(nodes, kafka_port, admin_port, data_dir, output_format, restart, settings, workers=workers)))
+    raise typer.Exit(run(DevOptions(nodes, kafka_port, admin_port, _path(data_dir, "--data-dir"), output_format, restart, settings, workers=workers)))
 
 
 @app.command("remove-lost-node")
@@ -216,7 +222,7 @@ def wal_dump(
     """
     from cli.debug import DumpOptions, dump
 
-    raise typer.Exit(dump(path, _text_or_json(output_format), DumpOptions(first, last, records, follow)))
+    raise typer.Exit(dump(_path(path, "--path"), _text_or_json(output_format), DumpOptions(first, last, records, follow)))
 
 
 @debug_app.command("wal-verify")
@@ -224,7 +230,7 @@ def wal_verify(path: PathFlag, output_format: TextOrJson = "text") -> None:
     """Verify checksums and continuity of the log. Reports file, position and reason of any damage."""
     from cli.debug import verify
 
-    raise typer.Exit(verify(path, _text_or_json(output_format)))
+    raise typer.Exit(verify(_path(path, "--path"), _text_or_json(output_format)))
 
 
 @debug_app.command("wal-stats")
@@ -232,17 +238,20 @@ def wal_stats(path: PathFlag, output_format: TextOrJson = "text") -> None:
     """Print segments, entries, bytes, first and last index and term, record counts, sizes."""
     from cli.debug import stats
 
-    raise typer.Exit(stats(path, _text_or_json(output_format)))
+    raise typer.Exit(stats(_path(path, "--path"), _text_or_json(output_format)))
 
 
 @config_app.command("check")
 def config_check(config: ConfigFlag = None, extra: SetFlag = None, kafka_setting: KafkaSettingFlag = None) -> None:
     """Validate the configuration file and the environment, and report every problem."""
     from cli.config import find_file
+    from cli.preflight import check_machine
 
     settings = _settings(config, {}, extra, kafka_setting)
-    for warning in settings.warnings:
-        print(f"warning: {warning}", file=sys.stderr)
+    try:
+        check_machine(settings)
+    finally:
+        _warn(settings)
     print(f"configuration is valid ({find_file(config, os.environ) or 'no file; defaults and environment'})")
 
 
@@ -256,5 +265,7 @@ def config_print(
     """Print the effective configuration as TOML."""
     from cli.render import toml_lines
 
-    for line in toml_lines(_settings(config, {}, extra, kafka_setting), origin):
+    settings = _settings(config, {}, extra, kafka_setting)
+    _warn(settings)
+    for line in toml_lines(settings, origin):
         print(line)

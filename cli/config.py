@@ -1,109 +1,49 @@
 """Loads the configuration and builds the node's `NodeConfig`. Precedence: flags, CHRONIK_* environment, file, defaults.
 
 Records the origin of each value. Validates keys and the relations between them, and reports all problems at once. Accesses the disk only to read the
-file and to check whether the default data directory is usable.
+file and to see which paths exist.
 """
 
 from __future__ import annotations
 
-import difflib
 import os
 import re
 import socket
-import tomllib
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from broker.config import WORKER_STRIDE, AdminConfig, NetworkConfig, NodeConfig, RaftConfig, Seed, StorageConfig, TlsConfig
-from broker.errors import KafkaError
-from broker.settings import BROKER_SETTINGS, validate_broker_config, without_effect
-from broker.settings.broker import ACL_SETTINGS, KEEP_DELETED
-from cli.keys import KEYS, NODE_TLS_KEYS, SECTIONS, SEGMENT_SIZE_UNIT, Value
+from cli.config_sources import kafka_variables, take_environment, take_file
+from cli.kafka_settings import protection_warnings, setting_warnings
+from cli.keys import CEILINGS, KEYS, NODE_TLS_KEYS, SEGMENT_SIZE_UNIT, Kind
+from cli.settings import ConfigError as ConfigError
+from cli.settings import Settings as Settings
+from cli.settings import nearest as nearest
+from cli.values.address import Address, read_address
+from cli.values.path import read_path
+from cli.values.secret import read_token
+from cli.values.text import bare, quoted
 from raft import address
 
 DEFAULT_FILE = Path("/etc/chronik/chronik.toml")
 SYSTEM_DATA_DIR = Path("/var/lib/chronik/data")
 LOCAL_DATA_DIR = Path("chronik-data")
 
-_ENV_PREFIX = "CHRONIK_"
-_KAFKA_ENV_PREFIX = "CHRONIK_KAFKA__"
-_OTHER_ENV = ("CHRONIK_CONFIG", "CHRONIK_ALLOCATOR", "CHRONIK_COMPILED", "CHRONIK_READY_FD", "CHRONIK_PARENT_PID", "CHRONIK_TEST_FAULTS")
-_FILE_SIZE_MAX = 1024 * 1024
 _SEED = re.compile(r"(?P<id>[0-9]{1,9})@(?P<address>.+)\Z")
-
-
-class ConfigError(Exception):
-    """The configuration is invalid. `problems`: one line each, for the user."""
-
-    def __init__(self, problems: Iterable[str]) -> None:
-        self.problems = list(problems)
-        super().__init__("\n".join(self.problems))
-
-
-@dataclass(slots=True)
-class Settings:
-    """All values with their origins ("default", a file, "environment NAME", "flag"). `kafka`: broker settings as text, by Kafka name."""
-
-    values: dict[str, Value] = field(default_factory=lambda: {name: key.default for name, key in KEYS.items()})
-    origins: dict[str, str] = field(default_factory=lambda: dict.fromkeys(KEYS, "default"))
-    kafka: dict[str, str] = field(default_factory=dict)
-    kafka_origins: dict[str, str] = field(default_factory=dict)
-    warnings: list[str] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)
-
-    def put(self, name: str, raw: Any, origin: str) -> None:
-        """Set one value, or add an invalid one to `problems`."""
-        try:
-            self.values[name] = KEYS[name].read(raw)
-        except ValueError as error:
-            self.problems.append(f"{name} {error} ({origin})")
-            return
-        self.origins[name] = origin
-
-    def put_kafka(self, name: str, raw: Any, origin: str) -> None:
-        """Set one broker setting by its Kafka name, or add an invalid one to `problems`."""
-        if name not in BROKER_SETTINGS:
-            self.problems.append(f"unknown Kafka setting '{name}' ({origin}){nearest(name, BROKER_SETTINGS)}")
-            return
-        text = _kafka_text(raw)
-        try:
-            validate_broker_config(name, text)
-        except KafkaError as error:
-            self.problems.append(f"{error.message} ({origin})")
-            return
-        self.kafka[name], self.kafka_origins[name] = text, origin
-
-    def number(self, name: str) -> int:
-        value = self.values[name]
-        return value if isinstance(value, int) else 0
-
-    def text(self, name: str) -> str:
-        value = self.values[name]
-        return value if isinstance(value, str) else ""
-
-    def given(self, name: str) -> bool:
-        return self.origins[name] != "default"
-
-
-def nearest(name: str, known: Iterable[str]) -> str:
-    """ "; did you mean 'x'?" for a mistyped name, "" without a similar name."""
-    candidates = list(known)
-    found = difflib.get_close_matches(name, candidates, 1, 0.6)
-    if not found:
-        last = name.rpartition(".")[2]
-        found = [candidate for candidate in candidates if candidate.rpartition(".")[2] == last][:1]
-    return f"; did you mean '{found[0]}'?" if found else ""
 
 
 def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:
     """The configuration file: --config, CHRONIK_CONFIG or the default path, if it exists. Raises ConfigError when a named file is missing."""
     named = flag or env.get("CHRONIK_CONFIG", "")
-    if named:
-        path = Path(named)
-        if not path.is_file():
-            origin = "--config" if flag else "CHRONIK_CONFIG"
+    if bare(named):
+        origin = "--config" if flag else "CHRONIK_CONFIG"
+        try:
+            path = read_path(named)
+        except ValueError as error:
+            raise ConfigError([f"{origin} {error}"]) from None
+        if not os.path.exists(path) and (os.access(path.parent, os.X_OK) or not os.path.exists(path.parent)):  # else reading it says why
             raise ConfigError([f"configuration file {path} ({origin}) does not exist; create it or leave {origin} out"])
         return path
     return DEFAULT_FILE if DEFAULT_FILE.is_file() else None
@@ -113,101 +53,109 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     """Load all values. `flags`: by key name, only those that were given. Raises ConfigError with all problems."""
     settings = Settings()
     if path is not None:
-        _take_file(settings, path)
-    _take_environment(settings, env)
+        take_file(settings, path)
+    take_environment(settings, env)
     for name, raw in flags.items():
-        if name in KEYS:
-            settings.put(name, raw, "flag")
-        else:
-            settings.problems.append(f"unknown key '{name}' (flag){nearest(name, KEYS)}")
+        settings.put(name, raw, "flag")
     for name, text in (kafka_flags or {}).items():
         settings.put_kafka(name, text, "flag")
+    if "workers.api_host" in settings.invalid:  # a node with one worker does not use it
+        settings.warnings.append(f"{settings.invalid.pop('workers.api_host')}; it is ignored")
+    settings.problems += settings.invalid.values()
+    _read_paths(settings)
+    _read_token(settings)
+    _read_advertised_host(settings)
     if not settings.problems:
         _check_relations(settings)
     if settings.problems:
         raise ConfigError(settings.problems)
-    unused = without_effect(settings.kafka, BROKER_SETTINGS)
-    if unused:
-        settings.warnings.append(f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(unused)}")
-    ignored = [name for name in ACL_SETTINGS if name in settings.kafka]
-    if ignored:
-        text = f"{', '.join(ignored)}: no effect in this configuration. ACLs belong to the cluster: set them with `kraft-ctl config set broker all`"
-        settings.warnings.append(f"{text} (docs/security.md)")
-    if KEEP_DELETED in settings.kafka:
-        text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `kraft-ctl config set broker all`"
-        settings.warnings.append(f"{text} (docs/kraft-ctl.md)")
+    _keep_within_limits(settings)
+    _warn_of_kafka_settings(settings, env)
     return settings
 
 
-def _take_file(settings: Settings, path: Path) -> None:
+def _read_paths(settings: Settings) -> None:
+    if settings.number("shared_port"):
+        return  # the supervisor has read them
+    if os.path.abspath(settings.text("cluster.storage.wal_dir")) == os.path.abspath(_data_dir(settings) / "wal"):
+        settings.values["cluster.storage.wal_dir"] = ""  # it follows data_dir, however that is read
+    for name, key in KEYS.items():
+        if key.kind is Kind.PATH and (text := settings.text(name)):
+            try:
+                path = read_path(text)
+            except ValueError as error:
+                settings.problems.append(f"{name} {error} ({settings.origins[name]})")
+                continue
+            if path != Path(text):
+                settings.values[name] = str(path)
+            elif text.startswith(("~", "$")) or text != bare(text):
+                settings.replace(name, text, f"is taken literally, because {str(path.absolute())!r} exists; stop the node before you move it")
+
+
+def _read_token(settings: Settings) -> None:
+    """A token that cannot be sent stays set: without one, more requests would be allowed."""
+    text = settings.text("admin.token")
     try:
-        data = path.read_bytes()
-        if len(data) > _FILE_SIZE_MAX:
-            raise ConfigError([f"{path} has {len(data)} bytes; a configuration file has at most {_FILE_SIZE_MAX}"])
-        document = tomllib.loads(data.decode())
-    except OSError as error:
-        raise ConfigError([f"cannot read {path}: {error.strerror}"]) from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError([f"{path} is not valid TOML: {error}"]) from error
-    kafka = document.pop("kafka", {})
-    if not isinstance(kafka, dict):
-        settings.problems.append(f"kafka must be a section, [kafka] ({path})")
-        kafka = {}
-    for name, raw in _flatten(document, SECTIONS).items():
-        if name in KEYS:
-            settings.put(name, raw, str(path))
-        else:
-            settings.problems.append(f"unknown key '{name}' ({path}){nearest(name, KEYS)}")
-    for name, raw in _flatten(kafka, None).items():
-        settings.put_kafka(name, raw, str(path))
+        settings.values["admin.token"] = read_token(text) or text
+    except ValueError as error:
+        settings.replace("admin.token", text, f"cannot be sent by any client: it {error}")
 
 
-def _flatten(table: Mapping[str, Any], sections: Iterable[str] | None, prefix: str = "") -> dict[str, Any]:
-    """Values of nested tables by dotted name. Only tables in `sections` are flattened (None: all)."""
-    flat: dict[str, Any] = {}
-    for name, raw in table.items():
-        full = prefix + name
-        if isinstance(raw, dict) and (sections is None or full in sections):
-            flat.update(_flatten(raw, sections, full + "."))
-        else:
-            flat[full] = raw
-    return flat
+def _read_advertised_host(settings: Settings) -> None:
+    """Split off a port and a scheme. A value that no client could connect to is ignored."""
+    name = "advertised_host"
+    if not settings.text(name):
+        return
+    try:
+        found = read_address(settings.text(name), 0)
+    except ValueError as error:
+        settings.replace(name, "", f"is ignored: {error}")
+        return
+    settings.values[name] = found.host
+    if found.wildcard:
+        settings.replace(name, "", f"is ignored: {found.host} names no machine; write the host that clients connect to")
+    if found.port and not settings.number("advertised_port"):
+        own = found.port == settings.number("kafka_port")
+        settings.put("advertised_port", 0 if own else found.port, settings.origins[name])
+    elif found.port not in (0, settings.number("advertised_port")):
+        settings.warnings.append(f"the port in {name} is ignored, because advertised_port is set")
+    if found.tls or "sasl" in found.scheme:
+        settings.warnings.append(f"{found.scheme.upper()}:// in {name} turns on neither TLS nor logins; see docs/security.md")
 
 
-def _kafka_text(raw: Any) -> str:
-    if isinstance(raw, bool):
-        return "true" if raw else "false"
-    if isinstance(raw, list):
-        return ",".join(str(item) for item in raw)
-    return str(raw)
+def _keep_within_limits(settings: Settings) -> None:
+    for name, most in CEILINGS.items():
+        if settings.number(name) > most:
+            settings.replace(name, most, f"is {settings.number(name)}, but acts as {most}, the most that other nodes receive")
+    if settings.text("cluster.storage.wal_sync_mode") != "always":
+        why = "= periodic has no effect: every record is fsynced, because a power failure would otherwise lose acknowledged records"
+        settings.replace("cluster.storage.wal_sync_mode", "always", why)
 
 
-def _take_environment(settings: Settings, env: Mapping[str, str]) -> None:
-    known = set(_OTHER_ENV)
-    for key in KEYS.values():
-        known.update(key.env_names)
-        for name in reversed(key.env_names):
-            if env.get(name):
-                settings.put(key.name, env[name], f"environment {name}")
-    kafka_names = {_KAFKA_ENV_PREFIX + name.replace(".", "_").upper(): name for name in BROKER_SETTINGS}
-    for name in sorted(env):
-        if name in kafka_names:
-            settings.put_kafka(kafka_names[name], env[name], f"environment {name}")
-        elif name.startswith(_ENV_PREFIX) and name not in known:
-            # Only a warning: Kubernetes sets variables like CHRONIK_SERVICE_HOST itself.
-            hint = nearest(name, [*known, *kafka_names])
-            settings.warnings.append(f"environment variable {name} is unknown and ignored{hint}")
+def _warn_of_kafka_settings(settings: Settings, env: Mapping[str, str]) -> None:
+    given = settings.kafka | settings.only_in_kafka
+    settings.warnings += setting_warnings(given)
+    settings.warnings += protection_warnings(
+        given | {name: bare(env[variable]) for variable, name in kafka_variables(env).items()},
+        tls=bool(settings.text("kafka_tls.cert_file")),
+        client_certificates=bool(settings.text("kafka_tls.client_ca_file")),
+        logins=bool(given.get("sasl.enabled.mechanisms")),
+    )
 
 
 def split_address(text: str, what: str) -> tuple[str, int]:
-    """(host, port) of the address in the setting `what`. Raises ValueError with the reason."""
+    """(host, port) of the Raft address in the setting `what`. Raises ValueError with the reason."""
     try:
-        host, port = address.split_address(text)
+        found = read_address(text, default_host="0.0.0.0" if what == "cluster.node_addr" else "")
     except ValueError as error:
+        with suppress(ValueError):  # a node runs with a seed that cannot be resolved, and logs it when it needs that seed
+            host, port = address.split_address(text)
+            if port:
+                return host, port
         raise ValueError(f"{what} {error}") from None
-    if not port:
-        raise ValueError(f"{what} '{text}' has port 0; write the port that the other nodes connect to")
-    return host, port
+    if found.tls:
+        raise ValueError(f"{what} {quoted(text)} has a scheme, which does not turn on TLS; write host:port, and set {NODE_TLS_KEYS[0]}")
+    return found.host, found.port
 
 
 def parse_seed(text: str) -> Seed:
@@ -221,7 +169,7 @@ def parse_seed(text: str) -> Seed:
     if not 0 <= node_id <= 65_535:
         raise ValueError(f"seed_nodes entry '{text}' has node id {node_id}, but ids are from 0 to 65535")
     host, port = split_address(found["address"], "seed_nodes entry")
-    return Seed(node_id, f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+    return Seed(node_id, str(Address(host, port)))
 
 
 def _seeds(settings: Settings) -> tuple[Seed, ...]:
@@ -232,10 +180,10 @@ def _seeds(settings: Settings) -> tuple[Seed, ...]:
 def _check_relations(settings: Settings) -> None:
     problems = settings.problems
     election, beat = settings.number("cluster.raft.election_timeout_ms"), settings.number("cluster.raft.heartbeat_interval_ms")
-    if beat * 10 >= election:
+    if beat * 10 > election:
         problems.append(
-            f"cluster.raft.heartbeat_interval_ms ({beat}) must be less than a tenth of cluster.raft.election_timeout_ms ({election}); "
-            f"write at most {max(1, (election - 1) // 10)}, or an election_timeout_ms of at least {beat * 10 + 1}"
+            f"cluster.raft.heartbeat_interval_ms ({beat}) must be at most a tenth of cluster.raft.election_timeout_ms ({election}); "
+            f"write at most {election // 10}, or an election_timeout_ms of at least {beat * 10}"
         )
     if 0 < (longest := settings.number("cluster.raft.election_timeout_max_ms")) < election * 6 // 5:
         problems.append(f"cluster.raft.election_timeout_max_ms ({longest}) would let nodes campaign together; write at least {election * 6 // 5}")
@@ -248,11 +196,6 @@ def _check_relations(settings: Settings) -> None:
     if segment % SEGMENT_SIZE_UNIT:
         nearest_size = segment - segment % SEGMENT_SIZE_UNIT
         problems.append(f"cluster.storage.wal_segment_size ({segment}) must be a multiple of {SEGMENT_SIZE_UNIT}; write {nearest_size}")
-    if settings.text("cluster.storage.wal_sync_mode") != "always":
-        problems.append(
-            "cluster.storage.wal_sync_mode can only be 'always', because a power failure would otherwise lose acknowledged records; "
-            "remove it. For faster writes see docs/operations/high-write-latency.md"
-        )
     _check_wal_dir(settings)
     problems.extend(
         f"kafka_tls.{name} is set, but the Kafka port has no TLS; set kafka_tls.cert_file, or remove it"
@@ -314,13 +257,13 @@ def cluster_enabled(settings: Settings) -> bool:
 def _advertised_raft_address(settings: Settings, seeds: tuple[Seed, ...], host: str, port: int) -> str:
     """Address that peers connect to: the configured one, this node's entry in the seeds, the bound address, or the host name."""
     if settings.text("cluster.advertised_node_addr"):
-        return settings.text("cluster.advertised_node_addr")
+        return str(Address(*split_address(settings.text("cluster.advertised_node_addr"), "cluster.advertised_node_addr")))
     own = next((seed.address for seed in seeds if seed.node_id == settings.number("cluster.node_id")), "")
     if own:
         return own
     if host in ("0.0.0.0", "::"):
         host = settings.text("advertised_host") or socket.gethostname()
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return str(Address(host, port))
 
 
 def _raft_config(settings: Settings) -> RaftConfig:

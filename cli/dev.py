@@ -137,7 +137,7 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
         f"kafka_port = {plan.kafka_port}",
         f"admin_host = {json.dumps(HOST)}",
         f"admin_port = {plan.admin_port}",
-        f"data_dir = {json.dumps(str(plan.directory / 'data'))}",
+        f"data_dir = {json.dumps(str(plan.directory / 'data'), ensure_ascii=False)}",
         "",
         "[cluster]",
         "enabled = true",
@@ -156,7 +156,7 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
     ]
     plan.directory.mkdir(parents=True, exist_ok=True)
     temporary = plan.config_path.with_suffix(".tmp")
-    temporary.write_text("\n".join(lines) + "\n")
+    temporary.write_text("\n".join(lines) + "\n", encoding="utf-8")
     temporary.replace(plan.config_path)
 
 
@@ -167,6 +167,7 @@ _FROM_FILE = (
     "admin_port",
     "data_dir",
     "advertised_host",
+    "advertised_port",
     "workers.count",
     "workers.first_port",
     "workers.api_port",

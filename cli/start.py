@@ -39,15 +39,11 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
 
     `run_node` replaces `broker.node.node.run_node` in tests.
     """
-    try:
-        logs.configure(settings.text("log"), settings.text("log_format"), settings.values["log_timestamps"] is True, worker=_worker(settings))
-    except ValueError as error:
-        logs.configure("info")
-        logs.logger(logs.SERVER).error("log: %s", error)
-        return Exit.USAGE
+    logs.configure(settings.text("log"), settings.text("log_format"), settings.values["log_timestamps"] is True, worker=_worker(settings))
     log = logs.logger(logs.SERVER)
-    for warning in settings.warnings:
-        log.warning("%s", warning)
+    if _worker(settings) < 0:  # the supervisor logs them for its workers
+        for warning in settings.warnings:
+            log.warning("%s", warning)
     log.info("Hot modules run %s", running())
     try:
         collector.pause()
@@ -112,6 +108,11 @@ def prepare_directory(config: NodeConfig) -> None:
         raise _unusable(directory, error.strerror or str(error)) from error
     if not os.access(directory, os.W_OK | os.X_OK):
         raise _unusable(directory, "Permission denied")
+    check_directory(directory)
+
+
+def check_directory(directory: Path) -> None:
+    """Raise StartError if the log is on another file system."""
     segments = directory / "wal"
     if segments.exists() and segments.stat().st_dev != directory.stat().st_dev:
         text = f"{segments} is on another file system than {directory}, so files cannot be renamed between them; move the whole data directory there"

@@ -6,12 +6,12 @@ Errors of the transport are translated to OSError, on which callers retry.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.config import NodeConfig, TlsConfig
 from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
+from broker.io.pem import read_pem
 from raft.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
 from wal.entry import Buffer, GroupId
@@ -75,7 +75,7 @@ def _credentials(tls: TlsConfig | None) -> dict[str, Any]:
         return {}
     import grpc
 
-    authorities, key, certificate = (Path(name).read_bytes() for name in (tls.ca_file, tls.key_file, tls.cert_file))
+    authorities, key, certificate = (read_pem(name) for name in (tls.ca_file, tls.key_file, tls.cert_file))
     return {
         "channel_credentials": grpc.ssl_channel_credentials(authorities, key, certificate),
         "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities, require_client_auth=True),

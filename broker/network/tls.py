@@ -17,6 +17,7 @@ from typing import Any
 
 from broker.config import TlsConfig
 from broker.errors import TlsError
+from broker.io.pem import find_mistake
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
 
@@ -38,7 +39,7 @@ def _load(context: ssl.SSLContext, config: TlsConfig) -> None:
 
 def _explain(config: TlsConfig, error: Exception) -> TlsError:
     files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
-    why = (error.strerror if isinstance(error, OSError) else "") or str(error)
+    why = find_mistake(config) or (error.strerror if isinstance(error, OSError) else "") or str(error)
     return TlsError(f"TLS with {files}: {why}. The files must be readable, in PEM format, and the key without a password")
 
 

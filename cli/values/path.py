@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from cli.values.text import bare, quoted
@@ -14,9 +15,15 @@ _VARIABLE = re.compile(r"\$\{(\w+)\}|(?<![^/])\$([A-Za-z_]\w*)")
 def read_path(text: str) -> Path:
     """The path with ~, $NAME and ${NAME} expanded, and without blanks or quotes around it. A relative path stays relative.
 
-    A file or directory that exists under exactly the typed name is taken as it is: data in a directory named "~" must not be left behind.
+    A file or directory that exists under exactly the typed name is taken as it is: data in a directory named "~" must not be left behind. Only a
+    directory that was emptied gives way to the expanded one with content.
     """
-    return Path(text) if os.path.lexists(text) else expand_path(text)
+    if not os.path.lexists(text):
+        return expand_path(text)
+    with suppress(OSError, ValueError):
+        if not os.listdir(text) and os.listdir(expanded := expand_path(text)):
+            return expanded
+    return Path(text)
 
 
 def expand_path(text: str) -> Path:

@@ -92,15 +92,14 @@ def test_unknown_keys_are_refused_with_a_suggestion(write):
 
 
 def test_an_unknown_environment_variable_causes_a_warning():
-    # Kubernetes sets CHRONIK_SERVICE_HOST for a service named chronik.
-    settings = load({}, {"CHRONIK_SERVICE_HOST": "10.0.0.1", "CHRONIK_KAFKA_PROT": "1", "HOME": "/"}, None)
+    settings = load({}, {"CHRONIK_OTHER": "1", "CHRONIK_KAFKA_PROT": "1", "HOME": "/"}, None)
     assert len(settings.warnings) == 2
     assert "did you mean 'CHRONIK_KAFKA_PORT'?" in settings.warnings[0]
 
 
 def test_invalid_values_are_reported_with_their_origin():
-    assert problems(env={"CHRONIK_KAFKA_PORT": "tcp://10.0.0.1:9092"}) == [
-        "kafka_port must be a whole number, not 'tcp://10.0.0.1:9092' (environment CHRONIK_KAFKA_PORT)"
+    assert problems(env={"CHRONIK_KAFKA_PORT": "10.0.0.1:9092"}) == [
+        "kafka_port must be a whole number, not '10.0.0.1:9092' (environment CHRONIK_KAFKA_PORT)"
     ]
     assert problems({"kafka_port": "0"}) == ["kafka_port is 0, but must be from 1 to 65535 (flag)"]
     assert problems(kafka={"num.partitions": "x"}) == ["Invalid value x for configuration num.partitions: Not a number of type INT (flag)"]
@@ -116,7 +115,7 @@ def test_a_seed_without_id_has_its_documented_error():
     [
         ("x@node1:9093", "has no numeric node id"),
         ("65536@node1:9093", "ids are from 0 to 65535"),
-        ("1@node1", "is not an address; write host:port"),
+        ("1@node1", "the port is missing; write host:port"),
         ("1@node1:99999", "is not an address"),
         ("1@::1:9093", "is not an address"),
     ],
@@ -137,11 +136,11 @@ def test_node_ids_may_begin_at_0() -> None:
     assert (node.node_id, node.seeds) == (0, (Seed(0, "a:9093"), Seed(1, "b:9093")))
 
 
-@pytest.mark.parametrize(("election", "beat", "refused"), [(1000, 99, False), (1000, 100, True), (200, 19, False), (200, 20, True)])
-def test_the_heartbeat_interval_must_be_below_a_tenth_of_the_election_timeout(election, beat, refused):
+@pytest.mark.parametrize(("election", "beat", "refused"), [(1000, 100, False), (1000, 101, True), (200, 20, False), (200, 21, True)])
+def test_the_heartbeat_interval_must_be_at_most_a_tenth_of_the_election_timeout(election, beat, refused):
     flags = {"cluster.raft.election_timeout_ms": election, "cluster.raft.heartbeat_interval_ms": beat}
     if refused:
-        assert "must be less than a tenth" in problems(flags)[0]
+        assert "must be at most a tenth" in problems(flags)[0]
     else:
         assert node_config(load(flags, {}, None)).raft.election_timeout_ms_max == election * 3 // 2
 
@@ -167,7 +166,7 @@ def test_unsupported_storage_settings_are_reported(tmp_path):
     assert "move data_dir there" in problems({**where, "cluster.storage.wal_dir": "/mnt/ssd"})[0]
     assert node_config(load({**where, "cluster.storage.wal_dir": str(tmp_path / "wal")}, {}, None)).storage.wal_dir == tmp_path / "wal"
     assert problems({"cluster.storage.wal_segment_size": 100_001})[0].endswith("must be a multiple of 4096; write 98304")
-    assert "can only be 'always', because" in problems({"cluster.storage.wal_sync_mode": "periodic"})[0]
+    assert "every record is fsynced" in load({"cluster.storage.wal_sync_mode": "periodic"}, {}, None).warnings[0]
 
 
 def test_cluster_mode_is_enabled_by_addresses_and_seeds():
@@ -194,7 +193,7 @@ def test_unreadable_files_are_refused(tmp_path, write):
     assert "is not valid TOML" in problems(path=write("a = "))[0]
     path = write("")
     path.write_bytes(b"\xff")
-    assert "is not valid TOML" in problems(path=path)[0]
+    assert "save it as UTF-8" in problems(path=path)[0]
 
 
 def find_problem(action):

@@ -71,8 +71,9 @@ def test_the_simple_parser_of_start_agrees_with_the_full_one(monkeypatch, capsys
     path.write_text("")
     arguments = ["start", "--config", str(path)]
     values = {"int": "7", "text": "1.2.3.4:9"}
+    special = {"log": "debug", "log_format": "json", "kafka_host": "a", "admin_host": "b", "workers.count": "2"}
     for flag, key in START_FLAGS.items():
-        arguments += [flag, {"log": "debug", "log_format": "json"}.get(key, values["int"] if "port" in flag or "id" in flag else values["text"])]
+        arguments += [flag, special.get(key, values["int"] if "port" in flag or "id" in flag else values["text"])]
     arguments[arguments.index("--admin-port") + 1] = "8"
     assert parse_simple_start(arguments)[0] == str(path)
     seen = []

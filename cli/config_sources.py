@@ -1,0 +1,109 @@
+"""Reads the configuration file and the environment into `Settings`."""
+
+from __future__ import annotations
+
+import os
+import re
+import tomllib
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from broker.settings import BROKER_SETTINGS
+from cli.kafka_settings import is_kafka_setting
+from cli.keys import KEYS, SECTIONS, Key, Kind
+from cli.settings import ConfigError, Settings, nearest
+from cli.values.text import bare, read_text_file
+
+_ENV_PREFIX = "CHRONIK_"
+_KAFKA_ENV_PREFIX = "CHRONIK_KAFKA__"
+_OTHER_ENV = ("CHRONIK_CONFIG", "CHRONIK_ALLOCATOR", "CHRONIK_COMPILED", "CHRONIK_READY_FD", "CHRONIK_PARENT_PID", "CHRONIK_TEST_FAULTS")
+_SERVICE_LINK = re.compile(r"\w+_(SERVICE_(HOST|PORT\w*)=.*|PORT_\d+_(TCP|UDP)\w*=.*|PORT=(tcp|udp)://.*)")
+"""NAME=value as Kubernetes sets it for each Service, also for one named chronik-kafka."""
+
+_TOML_HINTS = (
+    (r"[\u2018\u2019\u201c\u201d\u201e]", 'the line has typographic quotes; write plain ones (")'),
+    (r"[\u00a0\u200b\u202f\ufeff\x1a]", "the line has a no-break space or another invisible character; type it again"),
+    (r'"[^"]*\\', "a backslash begins an escape; write / or use single quotes"),
+    (r"=\s*(True|False|TRUE|FALSE)\b", "write true and false in lower case"),
+    (r"""=\s*(?!(true|false|-?[\d_]+)\s*(#|$))[^\s"'\[{]""", "texts, and numbers with a unit, need quotes"),
+)
+
+
+def take_file(settings: Settings, path: Path) -> None:
+    """Raises ConfigError if the file cannot be read as TOML."""
+    try:
+        text = read_text_file(path)
+    except ValueError as error:
+        raise ConfigError([str(error)]) from error
+    before_sections = re.split(r"(?m)^[ \t]*\[", text, maxsplit=1)[0]
+    for name in re.findall(r"(?m)^[ \t]*([\w.]+)[ \t]*=", before_sections):
+        if name in BROKER_SETTINGS:
+            advice = 'write such settings in TOML under [kafka], as in "num.partitions" = 3 (docs/configuration.md)'
+            raise ConfigError([f"{path} sets {name} like a server.properties file of Kafka, which is not read; {advice}"])
+    try:
+        document = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError([f"{path} is not valid TOML: {error}{_toml_hint(text, str(error))}"]) from error
+    kafka = document.pop("kafka", {})
+    if not isinstance(kafka, dict):
+        settings.problems.append(f"kafka must be a section, [kafka] ({path})")
+        kafka = {}
+    for name, raw in _flatten(document, SECTIONS).items():
+        settings.put(name, raw, str(path))
+    for name, raw in _flatten(kafka, None).items():
+        settings.put_kafka(name, raw, str(path))
+
+
+def _toml_hint(text: str, error: str) -> str:
+    """The likely cause. The line itself is not shown, because it may hold a secret."""
+    number = re.search(r"at line (\d+)", error)
+    line = text.split("\n")[int(number[1]) - 1 if number else -1][:1000]
+    return next((f"; {hint}" for pattern, hint in _TOML_HINTS if re.search(pattern, line)), "")
+
+
+def _flatten(table: Mapping[str, Any], sections: Iterable[str] | None, prefix: str = "") -> dict[str, Any]:
+    """Values of nested tables by dotted name. Only tables in `sections` are flattened (None: all)."""
+    flat: dict[str, Any] = {}
+    for name, raw in table.items():
+        full = prefix + name
+        if isinstance(raw, dict) and (sections is None or full in sections):
+            flat.update(_flatten(raw, sections, full + "."))
+        else:
+            flat[full] = raw
+    return flat
+
+
+def take_environment(settings: Settings, env: Mapping[str, str]) -> None:
+    env = {name: text for name, text in env.items() if not _SERVICE_LINK.fullmatch(f"{name}={text}")}
+    known = {*_OTHER_ENV, *(_KAFKA_ENV_PREFIX + name.replace(".", "_").upper() for name in BROKER_SETTINGS)}
+    for key in KEYS.values():
+        known.update(key.env_names)
+        for name in reversed(key.env_names):
+            if _is_set(key, env.get(name, "")):
+                settings.put(key.name, env[name], f"environment {name}", optional=not name.startswith(_ENV_PREFIX))
+    for name in sorted(env):
+        if setting := _kafka_name(name, _KAFKA_ENV_PREFIX):
+            settings.put_kafka(setting, env[name], f"environment {name}")
+        elif name.startswith(_ENV_PREFIX) and name not in known:
+            settings.warnings.append(f"environment variable {name} is unknown and ignored{nearest(name, known)}")
+        elif name.startswith("\ufeff" + _ENV_PREFIX):
+            settings.warnings.append(f"environment variable {name[1:]} is ignored: its file begins with a byte order mark; save it without one")
+    if names := kafka_variables(env):
+        advice = f"write {_KAFKA_ENV_PREFIX} instead of KAFKA_ or KAFKA_CFG_ (docs/configuration.md)"
+        settings.warnings.append(f"these variables for Kafka's images are not read and have no effect: {', '.join(names)}; {advice}")
+
+
+def kafka_variables(env: Mapping[str, str]) -> dict[str, str]:
+    """The names of settings, by the variables in `env` that would set them in an image of Kafka."""
+    return {name: setting for name in sorted(env) if (setting := _kafka_name(name, "KAFKA_CFG_") or _kafka_name(name, "KAFKA_"))}
+
+
+def _kafka_name(variable: str, prefix: str) -> str:
+    name = variable.removeprefix(prefix).lower().replace("_", ".")
+    return name if variable.startswith(prefix) and variable.isupper() and "." not in variable and is_kafka_setting(name) else ""
+
+
+def _is_set(key: Key, text: str) -> bool:
+    """An empty variable is unset, also with the quotes or the CR of its file. A directory of that name may hold data, though."""
+    return bool(text.strip() if key.secret else bare(text)) or (key.kind is Kind.PATH and os.path.lexists(text))

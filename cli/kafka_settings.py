@@ -1,0 +1,69 @@
+"""Kafka's broker settings in a node's configuration: names that exist only in Kafka, and warnings about what has no effect."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+
+from broker.settings import BROKER_SETTINGS, without_effect
+from broker.settings.broker import ACL_SETTINGS, KEEP_DELETED
+from broker.settings.kept import configured_value
+
+_ONLY_IN_KAFKA = re.compile(
+    r"""(add\.partitions|alter\.log|client\.quota|config\.providers|confluent|control\.plane|controlled\.shutdown|controller|cordoned|delegation
+    |broker\.id|early\.start|errors|follower\.fetch|group\.(consumer|coordinator|share|streams)|initial\.broker|internal|kafka\.metrics
+    |leader\.imbalance|listener\.name|log\.(cleaner\.io\.buffer|dir|flush|initial|remote|message\.(downconversion|format|timestamp\.difference))
+    |max\.decompressed|metadata|metrics?|num\.(recovery|replica)|offsets\.commit|password\.encoder|principal|[a-z.]+\.purgatory|remote
+    |replica\.(fetch|high|selector|socket)|replication\.quota|reserved|security\.providers|server\.max|share|socket\.connection|telemetry
+    |sasl\.(client|jaas|kerberos|login|mechanism\.(controller|inter)|oauthbearer|server)|unclean\.leader|unstable|zookeeper
+    |ssl\.(allow|cipher|enabled|endpoint|engine|keymanager|keystore|principal|protocol|provider|secure|trustmanager|truststore)
+    |transaction\.(abort|remove|state\.log\.load|two))(\.[\w.-]+)?""",
+    re.VERBOSE,
+)
+"""Families of settings of Kafka 3 and 4 for parts that do not exist here. No setting that acts is among them, so its misspellings are refused."""
+
+_KEYS_INSTEAD = {
+    "advertised.listeners": "advertised_host and advertised_port",
+    "broker.id": "cluster.node_id",
+    "controller.quorum.bootstrap.servers": "cluster.seed_nodes",
+    "controller.quorum.voters": "cluster.seed_nodes",
+    "listeners": "kafka_host and kafka_port",
+    "log.dir": "data_dir",
+    "log.dirs": "data_dir",
+    "node.id": "cluster.node_id",
+}
+_PROTOCOLS = ("listeners", "advertised.listeners", "listener.security.protocol.map", "security.inter.broker.protocol")
+
+
+def is_kafka_setting(name: str) -> bool:
+    return name in BROKER_SETTINGS or _ONLY_IN_KAFKA.fullmatch(name) is not None
+
+
+def setting_warnings(given: Mapping[str, str]) -> Iterator[str]:
+    """For the valid settings in `given` that do not act as written."""
+    yield from filter(None, (configured_value(BROKER_SETTINGS[name], text)[1] for name, text in given.items() if name in BROKER_SETTINGS))
+    if unused := sorted([*without_effect(given, BROKER_SETTINGS), *(given.keys() - BROKER_SETTINGS.keys())]):
+        names = (f"{name} (use {_KEYS_INSTEAD[name]})" if name in _KEYS_INSTEAD else name for name in unused)
+        yield f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(names)}"
+    if ignored := [name for name in ACL_SETTINGS if name in given]:
+        text = f"{', '.join(ignored)}: no effect in this configuration. ACLs belong to the cluster: set them with `kraft-ctl config set broker all`"
+        yield f"{text} (docs/security.md)"
+    if KEEP_DELETED in given:
+        text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `kraft-ctl config set broker all`"
+        yield f"{text} (docs/kraft-ctl.md)"
+
+
+def protection_warnings(given: Mapping[str, str], tls: bool, client_certificates: bool, logins: bool) -> Iterator[str]:
+    """For each protection that `given` would ask of Kafka, and that this node is not configured for."""
+
+    def asking(word: str) -> list[str]:
+        # Kafka's sample file maps every protocol to itself, which asks for nothing.
+        protocols = {name: re.sub(r"\b(\w+):\1\b", "", given.get(name, "").lower()) for name in _PROTOCOLS}
+        return [name for name, text in given.items() if word in protocols.get(name, "") or (word in name.split(".") and text not in ("", "none"))]
+
+    if not tls and (names := asking("ssl")):
+        yield f"connections of clients are NOT encrypted, in spite of {', '.join(names)}; set kafka_tls.cert_file (docs/security.md)"
+    if not client_certificates and any(name.endswith("ssl.client.auth") and text == "required" for name, text in given.items()):
+        yield "clients need NO certificate, in spite of ssl.client.auth; set kafka_tls.client_ca_file (docs/security.md)"
+    if not logins and (names := asking("sasl")):
+        yield f"this configuration requires NO login, in spite of {', '.join(names)}; set sasl.enabled.mechanisms under [kafka] (docs/security.md)"

@@ -1,0 +1,51 @@
+"""`config check`: the checks of a start that need this machine. They change nothing, and pass while the node runs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+
+from broker.config import NodeConfig
+from broker.errors import TlsError
+from broker.network.tls import Certificates
+from cli.config import ConfigError, Settings, node_config
+from cli.exits import StartError, check_port
+from cli.start import check_directory, has_workers
+from cli.worker_directories import check_volume, with_data
+
+
+def check_machine(settings: Settings) -> None:
+    """Raise ConfigError with all that would stop a start here, except ports that are in use."""
+    config = node_config(settings)
+    hosts = {config.kafka_host, config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
+    checks: list[Callable[[], object]] = [partial(_check_data, settings, config)]
+    checks += [partial(Certificates, tls) for tls in (config.kafka_tls, config.network.tls) if tls is not None]
+    checks += [partial(check_port, host, 0, "") for host in sorted(hosts)]
+    problems = []
+    for check in checks:
+        try:
+            check()
+        except (ConfigError, StartError, TlsError) as error:
+            problems.append(str(error))
+    if problems:
+        raise ConfigError(problems)
+
+
+def _check_data(settings: Settings, config: NodeConfig) -> None:
+    """Missing rights are only a warning, because the node usually runs as another user."""
+    place = next(path for path in (config.data_dir, *config.data_dir.parents) if os.path.lexists(path))
+    if not os.path.isdir(place):
+        raise ConfigError([f"data_dir {config.data_dir} is not usable: {place} is not a directory"])
+    if not os.access(place, os.W_OK | os.X_OK):
+        settings.warnings.append(f"user id {os.getuid()} cannot write to {place}, so the node starts only as another user; check again as that user")
+        return
+    check_directory(config.data_dir)
+    if has_workers(settings, config):
+        from cli import workers  # slow to import
+
+        number = max(workers.count(settings), settings.number("workers.min"), with_data(config.data_dir))
+        workers.plans(settings, number)
+        workers.options(settings)
+        workers.check_memory(settings, number)
+        check_volume(config.data_dir, number)

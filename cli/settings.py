@@ -1,0 +1,109 @@
+"""The values of a configuration while it is loaded, with their origins, warnings and problems."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from broker.errors import KafkaError
+from broker.settings import BROKER_SETTINGS
+from broker.settings.kept import configured_value
+from cli.kafka_settings import is_kafka_setting
+from cli.keys import KEYS, Value
+from cli.values.text import bare, quoted
+
+
+class ConfigError(Exception):
+    """The configuration is invalid. `problems`: one line each, for the user."""
+
+    def __init__(self, problems: Iterable[str]) -> None:
+        self.problems = list(problems)
+        super().__init__("\n".join(self.problems))
+
+
+@dataclass(slots=True)
+class Settings:
+    """All values with their origins ("default", a file, "environment NAME", "flag"). `kafka`: broker settings as text, by Kafka name."""
+
+    values: dict[str, Value] = field(default_factory=lambda: {name: key.default for name, key in KEYS.items()})
+    origins: dict[str, str] = field(default_factory=lambda: dict.fromkeys(KEYS, "default"))
+    kafka: dict[str, str] = field(default_factory=dict)
+    kafka_origins: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    invalid: dict[str, str] = field(default_factory=dict)
+    """Problems by key. A valid value of higher precedence turns one into a warning."""
+    only_in_kafka: dict[str, str] = field(default_factory=dict, repr=False)
+    """Settings that Kafka has and the node does not get."""
+
+    def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
+        """Set one value, or record its problem. An invalid `optional` one is ignored with a warning."""
+        if name not in KEYS:
+            hint = "; Kafka's settings belong under [kafka], or after --kafka-setting" if name in BROKER_SETTINGS else nearest(name, KEYS)
+            self.problems.append(f"unknown key {quoted(name)} ({origin}){hint}")
+            return
+        try:
+            self.values[name] = KEYS[name].read(raw)
+        except ValueError as error:
+            if optional:
+                self.warnings.append(f"{origin} is ignored, as it may be meant for another program: {name} {error}")
+            else:
+                self.invalid[name] = f"{name} {error} ({origin})"
+            return
+        self.origins[name] = origin
+        if name in self.invalid:
+            self.warnings.append(f"{self.invalid.pop(name)}; it is overridden ({origin})")
+
+    def put_kafka(self, name: str, raw: Any, origin: str) -> None:
+        """Set one broker setting by its Kafka name, or add an invalid one to `problems`."""
+        text = _kafka_text(raw)
+        if name in BROKER_SETTINGS:
+            if name != "broker.rack":  # any text names a rack, and other nodes compare it
+                text = bare(text)
+            try:
+                configured_value(BROKER_SETTINGS[name], text)
+            except KafkaError as error:
+                self.problems.append(f"{error.message} ({origin})")
+                return
+            self.kafka[name], self.kafka_origins[name] = text, origin
+        elif is_kafka_setting(name):
+            self.only_in_kafka[name] = bare(text)
+        else:
+            hint = "; it is a key of Chronik, which does not belong under [kafka]" if name in KEYS else nearest(name, BROKER_SETTINGS)
+            self.problems.append(f"unknown Kafka setting {quoted(name)} ({origin}){hint}")
+
+    def replace(self, name: str, value: Value, why: str) -> None:
+        """Use `value` instead of the given one. `why` continues the name in a warning."""
+        self.values[name] = value
+        self.warnings.append(f"{name} {why} ({self.origins[name]})")
+
+    def number(self, name: str) -> int:
+        value = self.values[name]
+        return value if isinstance(value, int) else 0
+
+    def text(self, name: str) -> str:
+        value = self.values[name]
+        return value if isinstance(value, str) else ""
+
+    def given(self, name: str) -> bool:
+        return self.origins[name] != "default"
+
+
+def nearest(name: str, known: Iterable[str]) -> str:
+    """ "; did you mean 'x'?" for a mistyped name, "" without a similar name."""
+    candidates = list(known)
+    found = difflib.get_close_matches(name, candidates, 1, 0.6)
+    if not found:
+        last = name.rpartition(".")[2]
+        found = [candidate for candidate in candidates if candidate.rpartition(".")[2] == last][:1]
+    return f"; did you mean '{found[0]}'?" if found else ""
+
+
+def _kafka_text(raw: Any) -> str:
+    if isinstance(raw, bool):
+        return "true" if raw else "false"
+    if isinstance(raw, list):
+        return ",".join(str(item) for item in raw)
+    return str(raw)
