@@ -23,9 +23,9 @@ from broker.version import running
 from cli import allocator, collector, file_modes, logs
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
-from cli.parent import signal_when_parent_ends
 from cli.worker_directories import with_data
 from wal.settings import WalSettings
+from wal.system import signal_when_parent_ends
 
 SWITCH_SECONDS = 0.0005
 """How long other threads wait for Python's lock while the event loop works. With Python's default of 5 ms, gRPC's thread delivers messages so late on
@@ -217,6 +217,7 @@ def _follow_parent() -> bool:
     parent = os.environ.pop("CHRONIK_PARENT_PID", "")
     if not parent.isdecimal():
         return False
-    if signal_when_parent_ends(signal.SIGTERM) and os.getppid() != int(parent):
+    signal_when_parent_ends(signal.SIGTERM)
+    if os.getppid() != int(parent):
         raise StartError(Exit.USAGE, "The dev command that started this node has ended; start it again")
     return True

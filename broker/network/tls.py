@@ -20,6 +20,7 @@ from broker.errors import TlsError
 from broker.io.pem import find_mistake
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
+from wal.system import tls_context
 
 log = logging.getLogger("chronik_server")
 
@@ -48,7 +49,7 @@ class Certificates:
 
     def __init__(self, config: TlsConfig) -> None:
         self._config = config
-        self.context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        self.context = tls_context(server=True)
         self._seen = self._versions()
         try:
             _load(self.context, config)

@@ -1,0 +1,69 @@
+"""What people use on a laptop works without /proc and the names that only Linux has (`tests/other_system`)."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import urllib.request
+
+import psutil
+import pytest
+
+from cli.kafka import topics
+from cli.kafka.client import Client
+from tests.integration.test_lifecycle import Dev, alive
+from tests.processes import ROOT, wait_until
+
+EXAMPLE = """
+import os, time
+import pytest
+from kafka import KafkaProducer
+
+def test_orders(kafka):
+    assert not hasattr(os, "fdatasync") and not hasattr(time, "CLOCK_BOOTTIME")
+    with pytest.raises(FileNotFoundError):
+        open("/proc/self/statm")
+    producer = KafkaProducer(bootstrap_servers=kafka.bootstrap_servers)
+    producer.send("orders", b"espresso").get(60)
+    assert kafka.records("orders")[0].value == b"espresso"
+"""
+
+
+@pytest.fixture(autouse=True)
+def other_system(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", f"{ROOT}/tests/other_system:{ROOT}")
+
+
+def test_the_pytest_plugin(tmp_path):
+    (tmp_path / "test_example.py").write_text(EXAMPLE)
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-p", "chronik.pytest_plugin"]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_dev_restarts_a_worker_and_leaves_nothing_behind(tmp_path):
+    dev = Dev(tmp_path / ("too-long-for-a-socket" * 5), "--workers", "2", nodes=1, more_ports=(2, *range(100, 106)))
+
+    def get(port, path):
+        with urllib.request.urlopen(f"http://127.0.0.1:{dev.base + port}{path}", timeout=30) as response:
+            return response.read()
+
+    def workers():
+        return [worker["pid"] for worker in json.loads(get(2, "/stats"))["workers"] if worker["healthy"]]
+
+    try:
+        dev.ready()
+        assert json.loads(get(5, "/admin/node/info"))["pid"] in workers() and b"chronik_wal" in get(5, "/metrics")
+        with Client([("127.0.0.1", dev.base)], 60) as client:
+            assert topics.create(client, "orders", 2, 1, {})["leaderless"] == 0
+        killed = workers()[1]
+        assert "other_system" in psutil.Process(killed).environ()["PYTHONPATH"]
+        os.kill(killed, signal.SIGKILL)
+        wait_until("a new worker", lambda: len(set(workers()) - {killed}) == 2)
+        running = workers()
+        dev.process.kill()
+        wait_until("the workers to end", lambda: not any(map(alive, running)))
+    finally:
+        dev.stop()
