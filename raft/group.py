@@ -398,9 +398,10 @@ class RaftGroup:
                 return
             if not entries:
                 check(False, f"{self.name}: committed entry {self.applied_index + 1} is missing (commit {commit}, last {self.log.last_index})")
-            self._apply(entries)
-            if self.applied_index < commit:
-                self.touch()
+            if entries[0].index <= commit:  # a range waits until its end is known to be committed
+                self._apply(entries)
+                if self.applied_index < commit:
+                    self.touch()
         core = self.core
         if core.role == Role.LEADER and not self.serving and self.applied_index >= core.term_start_index:
             self._start_serving()
@@ -413,7 +414,7 @@ class RaftGroup:
         commit = self.core.commit_index
         if entries[-1].index > commit:
             entries = [entry for entry in entries if entry.index <= commit]
-        if entries[0].index != self.applied_index + 1:
+        if not entries[0].index - entries[0].merged <= self.applied_index + 1 <= entries[0].index:
             check(False, f"{self.name}: entries to apply do not follow index {self.applied_index}")
         self.machine.apply(entries)
         self.applied_index = entries[-1].index

@@ -18,7 +18,7 @@ from crc32c import crc32c
 
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import NO_NODE
-from wal.entry import Buffer, Entry, EntryKind, GroupId
+from wal.entry import RANGE, RANGE_BYTES, Buffer, Entry, EntryKind, GroupId
 from wal.errors import check
 
 MAX_MESSAGES = 65_536
@@ -197,6 +197,9 @@ def _decode_messages(messages: memoryview, table: memoryview, payload: memoryvie
             for kind, record_count, size, payload_crc, entry_term, entry_index, base_offset in islice(rows, count):
                 expected += 1
                 end = position + size
+                if kind == RANGE:
+                    _check_range(payload[position:end], entry_index, expected, not entries)
+                    expected = entry_index
                 if kind > _LAST_KIND or entry_index != expected or base_offset < 0 or entry_term < 0 or end > payload_size:
                     raise WireError(f"invalid entry header: kind {kind}, index {entry_index} (expected {expected}), size {size}")
                 chunk = payload[position:end]
@@ -208,6 +211,15 @@ def _decode_messages(messages: memoryview, table: memoryview, payload: memoryvie
     if rows_left or position != payload_size:
         raise WireError(f"{rows_left} entries and {payload_size - position} payload bytes do not belong to any message")
     return result
+
+
+def _check_range(payload: memoryview, last: int, expected: int, begins_message: bool) -> None:
+    """A range begins with the index `expected`. The first entry of a message only has to include it."""
+    if len(payload) != RANGE_BYTES:
+        raise WireError(f"a range of entries has {len(payload)} bytes instead of {RANGE_BYTES}")
+    first = last - int.from_bytes(payload, "little")
+    if first != expected and not (begins_message and 0 < first < expected <= last):
+        raise WireError(f"the range of entries {first}..{last} does not continue index {expected - 1}")
 
 
 def _encode_news(news: list[LeaderNews]) -> bytes:

@@ -260,6 +260,12 @@ class GroupLog(Protocol):
     def lost_segment(self) -> str:
         """To ask after a read: the path of a file that was not there although the log needs it, "" when none is missing. It is damage."""
 
+    def has_gap_frames(self) -> bool:
+        """Whether a reader has met gap frames, which a rewrite would now turn into ranges (`wal.gaps`)."""
+
+    def forget_gap_frames(self) -> None:
+        """`has_gap_frames` is False until a reader meets some again."""
+
     def sealed_segments(self) -> Sequence[SegmentSummary]:
         """The segments that are complete on disk."""
 
@@ -276,8 +282,8 @@ class GroupLog(Protocol):
         `whole`: note the time for segments that were not rewritten before, because `rewrite` covers all of their entries.
         """
 
-    def read_job(self, low: int, max_bytes: int) -> ReadJob:
-        """Read entries from index `low`, from segments or from memory."""
+    def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
+        """Read entries from index `low`, from segments or from memory. `for_client`: emptied entries as ranges, even if not all nodes know them."""
 
     def read_job_at_offset(self, offset: int, max_bytes: int) -> ReadJob:
         """Read from the DATA entry that contains `offset`."""

@@ -18,6 +18,7 @@ from wal.entry import Buffer, EntryKind
 from wal.errors import DamageError, WalError
 from wal.filesystem import FileSystem, parent, read_file
 from wal.frame import COPY_FLAG, HEADER_BYTES, BadFrame, FrameKind, Header, unpack_header
+from wal.gaps import first_index, is_range
 from wal.journal import BLOCK_HEADER_BYTES, journal_number
 from wal.journal_mark import read_mark
 from wal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, read_block, scan_file, scan_journal
@@ -77,7 +78,10 @@ class Span(NamedTuple):
 
 
 def frame_row(path: str, position: int, header: Header, flush: int, payload: Buffer = b"", last_index: int = 0, checksum: str = "ok") -> FrameInfo:
-    if header.kind == FrameKind.ENTRY:
+    first = first_index(header, payload)
+    if is_range(header):
+        kind = _NAMES[FrameKind.GAP]
+    elif header.kind == FrameKind.ENTRY:
         try:
             kind = EntryKind(header.flags & ~COPY_FLAG).name.lower() + (" (repeated)" if header.flags & COPY_FLAG else "")
         except ValueError:
@@ -86,7 +90,7 @@ def frame_row(path: str, position: int, header: Header, flush: int, payload: Buf
         frame_kind = FrameKind(header.kind)
         kind = _NAMES.get(frame_kind, frame_kind.name.lower())
     place = header.topic_id.hex(), header.partition, flush, last_index or header.index, payload
-    return FrameInfo(path, position, header.term, header.index, kind, header.base_offset, header.record_count, header.length, checksum, *place)
+    return FrameInfo(path, position, header.term, first, kind, header.base_offset, header.record_count, header.length, checksum, *place)
 
 
 def bad_row(path: str, position: int, reason: str) -> FrameInfo:
@@ -111,8 +115,7 @@ def segment_rows(fs: FileSystem, path: str, end: int = 0) -> Iterator[FrameInfo]
         reader = SegmentReader(file, path, (head.topic_id, head.partition))
         try:
             for at, header, payload in reader.frames(BLOCK_BYTES, end or file.size()):
-                last = header.index + len(reader.gap_counts(at, header, payload)) - 1 if header.kind == FrameKind.GAP else 0
-                yield frame_row(path, at, header, 0, payload, last)
+                yield frame_row(path, at, header, 0, payload, reader.indexes(at, header, payload)[1])
                 position = at + header.length
         except DamageError as error:
             if not fs.exists(path):

@@ -28,6 +28,8 @@ from wal.twofold import read_twofold, write_twofold
 FORMAT_MAGIC = b"CHRNDATA"
 FORMAT_VERSION = 2
 """To change the format follow the numbered guide in docs/formats/README.md."""
+RANGES_VERSION = 3
+"""Of a directory whose logs may have ranges (`wal.gaps`). Until then a node can go back to a release that knows none."""
 
 _FORMAT = struct.Struct("<8sHHIQ")
 _CRC = struct.Struct("<I")
@@ -113,12 +115,12 @@ def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> tupl
     if not found:
         raise DataDirectoryError(f"{problem}: restore it, or move {directory} away and let the node join again")
     version, salt = found[0]
-    if version > FORMAT_VERSION:
+    if version > RANGES_VERSION:
         raise DataDirectoryError(
-            f"{directory} has format version {version}, this program reads up to {FORMAT_VERSION}: run the program that wrote it"
+            f"{directory} has format version {version}, this program reads up to {RANGES_VERSION}: run the program that wrote it"
         )
-    if problem and version == FORMAT_VERSION:
-        _write_format(fs, path, salt)
+    if problem and version >= FORMAT_VERSION:
+        _write_format(fs, path, salt, version)
     return version, salt
 
 
@@ -132,9 +134,17 @@ def _unpack_format(data: bytes) -> tuple[int, int]:
     return version, salt
 
 
-def _write_format(fs: FileSystem, path: str, salt: int) -> None:
-    data = _FORMAT.pack(FORMAT_MAGIC, FORMAT_VERSION, 0, 0, salt)
+def _write_format(fs: FileSystem, path: str, salt: int, version: int = FORMAT_VERSION) -> None:
+    data = _FORMAT.pack(FORMAT_MAGIC, version, 0, 0, salt)
     write_twofold(fs, path, data + _CRC.pack(crc32c(data)))
+
+
+def mark_for_ranges(fs: FileSystem, directory: str) -> None:
+    """Make releases that know no ranges refuse the directory. They would take a range for damage. Blocks."""
+    path = f"{directory}/format"
+    found, _ = read_twofold(fs, path, _unpack_format)
+    if found and min(found)[0] < RANGES_VERSION:
+        _write_format(fs, path, found[0][1], RANGES_VERSION)
 
 
 def read_salt(fs: FileSystem, directory: str) -> int:

@@ -77,7 +77,7 @@ class DurableLog:
         if last.index <= self.segments.written_index:
             return
         if not self.ranges or self.ranges[-1][1] != generation:
-            self.ranges.append((entries[0].index, generation))
+            self.ranges.append((entries[0].index - entries[0].merged, generation))
         if last.term != self.last_term or not self.runs:
             extend_runs(self.runs, entries)
         self.last_index = last.index
@@ -93,7 +93,7 @@ class DurableLog:
             elif type(item) is Control:
                 self._apply_control(item)
             else:
-                self._move(item.entry.index, generation)  # type: ignore[union-attr]
+                self._move(item.entry, generation)  # type: ignore[union-attr]
 
     def _apply_control(self, item: Control) -> None:
         match item.kind:
@@ -182,17 +182,18 @@ class DurableLog:
         lasts = [first - 1 for first, _ in self.ranges[1:]] + [self.last_index]
         return [(max(first, written + 1), last) for (first, found), last in zip(self.ranges, lasts, strict=False) if found <= generation]
 
-    def _move(self, index: int, generation: int) -> None:
-        """Record that the entry at `index` was copied to `generation`."""
+    def _move(self, entry: Entry, generation: int) -> None:
+        """Record that `entry` was copied to `generation`."""
+        low, index = entry.index - entry.merged, entry.index
         if index <= self.segments.written_index or index > self.last_index or not self.ranges:
             return
-        before = [(first, found) for first, found in self.ranges if first < index]
+        before = [(first, found) for first, found in self.ranges if first < low]
         after = [(first, found) for first, found in self.ranges if first > index]
         covering = self.ranges[len(self.ranges) - len(after) - 1][1]
         if index < self.last_index and (not after or after[0][0] > index + 1):
             after.insert(0, (index + 1, covering))
         if not before or before[-1][1] != generation:
-            before.append((index, generation))
+            before.append((low, generation))
         self.ranges = before + after
         self.prune()  # ranges before the copied entry may be in segments by now; nothing else would release their generation
 
@@ -227,4 +228,4 @@ def extend_runs(runs: list[tuple[int, int, int]], entries: Sequence[Entry]) -> N
     for entry in entries:
         if entry.term != term:
             term = entry.term
-            runs.append((term, entry.index, entry.base_offset))
+            runs.append((term, entry.index - entry.merged, entry.base_offset))

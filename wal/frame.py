@@ -144,7 +144,7 @@ def unpack_header(data: Buffer, position: int, limit: int) -> Header:
 
 def check_payload(header: Header, payload: Buffer) -> None:
     """Raise BadFrame unless the payload matches length and CRC in its header."""
-    if len(payload) != header.payload_bytes:
+    if len(payload) != header.length - HEADER_BYTES:
         raise BadFrame(f"payload has {len(payload)} of {header.payload_bytes} bytes")
     if header.kind != FrameKind.PAD and crc32c(payload) != header.payload_crc:
         raise BadFrame("checksum of the payload is wrong")

@@ -1,7 +1,7 @@
-"""Entries that compaction has emptied, stored together: one frame for a range of consecutive entries of one term.
+"""Entries that compaction has emptied, stored together. Two forms, both for consecutive entries of one term (docs/adr/0067).
 
-The frame has the record count of each entry, so the entries can be restored: a follower needs them with their indexes and offsets. An entry without
-records is a no-op, all others were data.
+A *range* (`wal.entry.range_entry`) has a fixed size, and is replicated as it is. A *gap frame* has the record count of each entry, so that the
+entries can be restored for a node that knows no ranges. An entry without records is a no-op, all others were data.
 """
 
 from __future__ import annotations
@@ -11,14 +11,16 @@ import zlib
 from array import array
 from collections.abc import Iterator, Sequence
 
-from wal.entry import Buffer, Entry, EntryKind
-from wal.frame import BadFrame, Control, FrameKind, Header
+from wal.entry import RANGE, Buffer, Entry, EntryKind, range_entry
+from wal.frame import COPY_FLAG, BadFrame, Control, FrameKind, Header
 
 ENTRIES_MAX = 4096
 """Limit for one frame, and so for the entries that a reader restores at once."""
 COUNT_BYTES = 4
 """Size of an entry in a frame before compression. Steps count it as read: a frame of 100 bytes may hold ENTRIES_MAX entries."""
 _RECORDS_MAX = 0xFFFFFFFF
+RUN_BYTES_MAX = 256 << 10
+"""Gap frames that are read as one range."""
 
 
 class Gap:
@@ -74,8 +76,28 @@ def entries_of(header: Header, payload: Buffer) -> Iterator[Entry]:
         offset += count
 
 
-def whole_gap(header: Header, payload: Buffer) -> Entry:
-    """One entry for all of a gap frame, for readers that need only records. It has the index of the last one."""
-    return Entry(
-        header.term, header.index + len(record_counts(header, payload)) - 1, EntryKind.DATA, (), 0, 0, header.base_offset, header.record_count
+def is_range(header: Header) -> bool:
+    return header.kind == FrameKind.ENTRY and header.flags & ~COPY_FLAG == RANGE
+
+
+def first_index(header: Header, payload: Buffer) -> int:
+    """Index of the first entry of a frame. The header of a range has that of its last one."""
+    return header.index - int.from_bytes(payload, "little") if is_range(header) else header.index
+
+
+def continues_run(first: Header, last: Header, following: Header) -> bool:
+    """Whether `following` can be in one range with the gap frames `first` to `last`, judged by their headers alone."""
+    return (
+        following.kind == FrameKind.GAP
+        and following.term == first.term
+        and following.base_offset == last.base_offset + last.record_count
+        and 0 < following.index - last.index <= ENTRIES_MAX
+        and following.base_offset + following.record_count - first.base_offset <= _RECORDS_MAX
     )
+
+
+def joined(before: Entry, entry: Entry) -> Entry | None:
+    """One range for two consecutive emptied entries or ranges, None if they do not fit together."""
+    if before.term != entry.term or before.record_count + entry.record_count > _RECORDS_MAX:
+        return None
+    return range_entry(entry.term, before.index - before.merged, entry.index, before.base_offset, entry.base_offset + entry.record_count)

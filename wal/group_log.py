@@ -5,7 +5,7 @@ Owns the entries in memory, the frames staged for the next flush, and the cursor
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
@@ -22,6 +22,7 @@ from wal.rolling import PendingStart, summarize
 from wal.scrubbing import CheckJob
 from wal.segment import GroupKey, SegmentInfo, parse_segment_name, segment_name
 
+_index_of = attrgetter("index")
 _offset_of = attrgetter("base_offset")
 
 
@@ -58,6 +59,7 @@ class GroupLog:
 
     `_entries`: entries in memory, consecutive, up to last_index. Invariant: all entries above `durable.segments.written_index` are there,
     unless a snapshot was installed and is not flushed yet.
+    `_range_index`: no range in `_entries` ends above it, so from there on each index has a place of its own (`_place`).
     `flight_index`: highest entry of the running flush, lowered by truncation, 0 for none. Invariant: flushed_index rises only to it, so that a late
     fsync never counts for an index that was truncated and rewritten.
     `writable_index`: entries up to it are committed and flushed; `writable_bytes` of those are not in segments. Invariant: written_index ≤
@@ -74,6 +76,7 @@ class GroupLog:
     __slots__ = (
         "_entries",
         "_owner",
+        "_range_index",
         "_runs",
         "applied_floor",
         "applied_state",
@@ -132,6 +135,7 @@ class GroupLog:
         self.capture_state: Callable[[], AppliedState | None] | None = None
         self.captured_commit = -1
         self._entries: list[Entry] = []
+        self._range_index = 0
         self._runs: list[tuple[int, int, int]] = []
         self.staged: list[Item] = []
         self.hard_state_staged = False
@@ -172,6 +176,7 @@ class GroupLog:
         self.applied_state = durable.applied
         self._runs = list(durable.runs)
         self._entries = entries
+        self._range_index = max([entry.index for entry in entries if entry.merged], default=0)
         self.last_index = self.flushed_index = durable.last_index
         self.last_term = durable.last_term
         self.writable_index = segments.written_index
@@ -196,13 +201,15 @@ class GroupLog:
         size_max = self._owner.entry_bytes_max
         for entry in entries:
             index += 1
-            if entry.index != index or entry.term < term or entry.base_offset != offset or entry.size > size_max:
+            if entry.index - entry.merged != index or entry.term < term or entry.base_offset != offset or entry.size > size_max:
                 self._refuse(entry, index, term, offset)
             if entry.term != term or not runs:
                 term = entry.term
                 runs.append((term, index, offset))
             if entry.kind == EntryKind.CONFIGURATION:
                 self.configurations.append((index, entry.payload()))
+            if entry.merged:
+                index = self._range_index = entry.index
             offset += entry.record_count
             size += entry.size
         self._entries.extend(entries)
@@ -220,8 +227,9 @@ class GroupLog:
             index > self.committed_index,
             f"{self.topic}/{self.partition}: truncation at {index} would remove committed entries (committed up to {self.committed_index})",
         )
-        keep = index - self._memory_first()
+        keep = self._place(index)
         removed = self._entries[keep:]
+        check(removed[0].index - removed[0].merged == index, f"{self.topic}/{self.partition}: truncation at {index} is inside of {removed[0]!r}")
         self.next_offset = removed[0].base_offset
         del self._entries[keep:]
         self._uncount(removed)
@@ -262,7 +270,7 @@ class GroupLog:
         active = None if self.reset_pending else self.durable.segments.active
         if active is not None and active.state_bytes and active.first_index == index + 1:
             return True  # it begins there already, and is empty
-        after = index + 1 - self._memory_first()
+        after = self._place(index + 1)
         next_offset = self._entries[after].base_offset if after < len(self._entries) else self.next_offset
         configuration = next((payload for found, payload in reversed(self.configurations) if found <= index), None)
         if configuration is None:
@@ -325,11 +333,10 @@ class GroupLog:
     def _summarize(self, infos: Sequence[SegmentInfo]) -> Sequence[SegmentSummary]:
         segments = self.durable.segments
         if self.reset_pending:
-            infos, written, offset = [], self.last_index - len(self._entries), self.start_offset
+            infos, written, offset = [], self._memory_first() - 1, self.start_offset
         else:
             written, offset = segments.written_index, segments.written_offset
-        base = self._memory_first()
-        entries = self._entries[written + 1 - base : self.committed_index + 1 - base]
+        entries = self._entries[self._place(written + 1) : self._place(self.committed_index + 1)]
         number = segments.coming or segments.numbers.next
         first = SegmentSummary(number, written + 1, offset, offset, size_bytes=0, max_timestamp=-1, created_ms=self.created_ms, state_bytes=0)
         return summarize(infos, first, self.starts, entries)
@@ -382,7 +389,7 @@ class GroupLog:
         if low > self.last_index:
             return []
         entries = self._entries
-        start = low - (self.last_index + 1 - len(entries))
+        start = low - (self.last_index + 1 - len(entries)) if low >= self._range_index else self._place(low)
         if start < 0 or low < self.first_index:
             return None
         stop = start + 1
@@ -411,6 +418,13 @@ class GroupLog:
         found = parse_segment_name(path.rpartition("/")[2])
         return path if found is not None and any(info.number == found[1] for info in self.durable.segments) else ""
 
+    def has_gap_frames(self) -> bool:
+        access = self._owner.access
+        return access.ranges and self.key in access.with_gaps
+
+    def forget_gap_frames(self) -> None:
+        self._owner.access.with_gaps.discard(self.key)
+
     def sealed_segments(self) -> Sequence[SegmentSummary]:
         return [] if self.reset_pending else self.segments()[: len(self.durable.segments.sealed)]
 
@@ -434,8 +448,8 @@ class GroupLog:
     def _sealed(self, first_index: int, stop_index: int) -> list[SegmentInfo]:
         return [] if self.reset_pending else list(self.durable.segments.sealed.between(first_index, stop_index))
 
-    def read_job(self, low: int, max_bytes: int) -> ReadJob:
-        return plan_read(self, self._owner.access, low, max_bytes)
+    def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
+        return plan_read(self, self._owner.access, low, max_bytes, for_client)
 
     def read_job_at_offset(self, offset: int, max_bytes: int) -> ReadJob:
         return plan_read_at_offset(self, self._owner.access, offset, max_bytes)
@@ -462,7 +476,7 @@ class GroupLog:
     @property
     def size_bytes(self) -> int:
         """Bytes of the segments, and of the entries that are not in them yet."""
-        counted = 0 if self.reset_pending else max(self.writable_index + 1 - self._memory_first(), 0)
+        counted = 0 if self.reset_pending else max(self._place(self.writable_index + 1), 0)
         return self.durable.segments.size_bytes() + self.writable_bytes + sum(entry.size for entry in self._entries[counted:])
 
     def advance_flushed(self) -> None:
@@ -480,8 +494,12 @@ class GroupLog:
             return
         entries = self._entries
         base = self.last_index + 1 - len(entries)
+        start, stop = index + 1 - base, limit + 1 - base
+        if index < self._range_index:
+            start, stop = self._place(index + 1), self._place(limit + 1)
+            limit = entries[stop - 1].index if stop > start else index  # a range is written as a whole
         size = self.writable_bytes
-        for at in range(index + 1 - base, limit + 1 - base):
+        for at in range(start, stop):
             size += entries[at].size
         self.writable_index = limit
         self.writable_bytes = size
@@ -505,9 +523,8 @@ class GroupLog:
 
     def writable_entries(self, max_bytes: int) -> list[Entry]:
         """Entries for the next piece: up to `max_bytes`, at least one if any is writable."""
-        base = self._memory_first()
-        start = self.durable.segments.written_index + 1 - base
-        stop = min(self.writable_index, self.starts[0].state.index if self.starts else self.writable_index) + 1 - base
+        start = self._place(self.durable.segments.written_index + 1)
+        stop = self._place(min(self.writable_index, self.starts[0].state.index if self.starts else self.writable_index) + 1)
         size = 0
         entries = self._entries
         for at in range(start, stop):
@@ -520,12 +537,11 @@ class GroupLog:
         """Entries above index `above` that are only in journal generations ≤ `generation` and in no segment."""
         if self.reset_pending:
             return []
-        base, entries = self._memory_first(), self._entries
         found: list[Entry] = []
         for first, last in self.durable.unwritten_ranges(generation):
             first, last = max(first, above + 1), min(last, self.flushed_index)
             if first <= last:
-                found += entries[first - base : last + 1 - base]
+                found += self._entries[self._place(first) : self._place(last + 1)]
         return found
 
     def stage_copies(self, generation: int) -> bool:
@@ -541,7 +557,7 @@ class GroupLog:
 
     def evict(self, index: int) -> None:
         """Drop entries ≤ index from memory, as far as they are in segments."""
-        count = min(index, self.durable.segments.written_index) + 1 - self._memory_first()
+        count = self._place(min(index, self.durable.segments.written_index) + 1)
         if count > 0 and not self.reset_pending:
             del self._entries[:count]
 
@@ -551,9 +567,10 @@ class GroupLog:
 
     def drop_memory(self) -> None:
         """Drop all entries from memory, because the log is replaced or deleted."""
-        first_unwritten = 0 if self.reset_pending else max(0, self.durable.segments.written_index + 1 - self._memory_first())
+        first_unwritten = 0 if self.reset_pending else max(0, self._place(self.durable.segments.written_index + 1))
         self._uncount(self._entries[first_unwritten:])
         self._entries = []
+        self._range_index = 0
         self.starts = []
         self.taken_index = self.rewritten_offset = 0
         self.flight_index = 0
@@ -573,7 +590,13 @@ class GroupLog:
             self._owner.queue_write_behind(self)
 
     def _memory_first(self) -> int:
-        return self.last_index + 1 - len(self._entries)
+        return self._entries[0].index - self._entries[0].merged if self._entries else self.last_index + 1
+
+    def _place(self, index: int) -> int:
+        """Place in `_entries` of the entry or range with `index`; negative if it is no longer in memory."""
+        if index >= self._range_index:
+            return index - (self.last_index + 1 - len(self._entries))
+        return bisect_left(self._entries, index, key=_index_of) if index >= self._memory_first() else -1
 
     def _stage(self, item: Item) -> None:
         self.staged.append(item)

@@ -33,6 +33,7 @@ from wal.directory import read_salt
 from wal.errors import DamageError
 from wal.filesystem import FileSystem, RealFileSystem, parent, read_file
 from wal.frame import HEADER_BYTES, BadFrame, FrameKind, Header
+from wal.gaps import first_index
 from wal.journal import journal_number
 from wal.recovery import scan_journal
 from wal.segment import SegmentHeader, SegmentReader, check_index, parse_segment_name, segment_name, unpack_segment_header
@@ -334,10 +335,10 @@ def _verify_segment(fs: FileSystem, path: str, checkpoint: Checkpoint | None, re
                     position = at
                     if at % BLOCK_BYTES == 0:
                         advance(at)
-                    _check_place(path, at, header, expected)
+                    first, last = reader.indexes(at, header, payload)
+                    _check_place(path, at, header, first, expected)
                     if header.kind not in (FrameKind.STATE, FrameKind.PAD):
-                        count = len(reader.gap_counts(at, header, payload)) if header.kind == FrameKind.GAP else 1
-                        expected = _Expected(expected.next_index + count, expected.next_offset + header.record_count, header.term)
+                        expected = _Expected(last + 1, expected.next_offset + header.record_count, header.term)
                     report.frames += 1
                     position = at + header.length
             except DamageError as error:
@@ -347,36 +348,34 @@ def _verify_segment(fs: FileSystem, path: str, checkpoint: Checkpoint | None, re
                 report.problems.append(Problem(path, position, reason_of(error), torn))
                 if torn or following is None:
                     break
-                position, header = following
-                expected = _Expected(header.index, header.base_offset, header.term)
+                position, expected = following
     finally:
         file.close()
 
 
-def _check_place(path: str, position: int, header: Header, expected: _Expected) -> None:
-    """Raise DamageError unless the frame at `position` continues the log."""
+def _check_place(path: str, position: int, header: Header, first: int, expected: _Expected) -> None:
+    """Raise DamageError unless the frame at `position`, which begins with entry `first`, continues the log."""
     index, offset, term = expected
     if header.kind == FrameKind.PAD:
         return
     if header.kind == FrameKind.STATE:
         if (header.index + 1, header.base_offset, position) != (index, offset, BLOCK_BYTES):
             raise DamageError(f"{path}: position {position}: the state after entry {header.index} does not belong before entry {index}")
-    elif (header.index, header.base_offset) != (index, offset) or header.term < term:
+    elif (first, header.base_offset) != (index, offset) or header.term < term:
         raise DamageError(
-            f"{path}: position {position}: entry {header.term}/{header.index} at offset {header.base_offset} does not follow "
-            f"{term}/{index - 1} at {offset}"
+            f"{path}: position {position}: entry {header.term}/{first} at offset {header.base_offset} does not follow {term}/{index - 1} at {offset}"
         )
 
 
-def _next_frame(reader: SegmentReader, position: int, size: int) -> tuple[int, Header] | None:
+def _next_frame(reader: SegmentReader, position: int, size: int) -> tuple[int, _Expected] | None:
     """The next block after `position` that begins with a valid entry frame of the partition."""
     for start in range((position // BLOCK_BYTES + 1) * BLOCK_BYTES, size, BLOCK_BYTES):
         try:
-            at, header, _ = next(reader.frames(start, size))
+            at, header, payload = next(reader.frames(start, size))
         except (DamageError, StopIteration):
             continue
         if header.kind in (FrameKind.ENTRY, FrameKind.GAP):
-            return at, header
+            return at, _Expected(first_index(header, payload), header.base_offset, header.term)
     return None
 
 

@@ -66,9 +66,10 @@ class SegmentAccess:
     """Access to segment files for read jobs: file system, directory, cached indexes. Thread-safe.
 
     `_hints`: (path, group, offset) -> position where a reader stopped, so that the next sequential read needs no search. `_unreadable`: failed reads.
+    `ranges`: all nodes know ranges. `with_gaps`: groups in which a reader has met gap frames.
     """
 
-    __slots__ = ("_cache", "_hints", "_lock", "_unreadable", "describe", "directory", "fs", "missing", "now_ms")
+    __slots__ = ("_cache", "_hints", "_lock", "_unreadable", "describe", "directory", "fs", "missing", "now_ms", "ranges", "with_gaps")
 
     def __init__(self, fs: FileSystem, directory: str, describe: Describe) -> None:
         self.fs = fs
@@ -79,6 +80,8 @@ class SegmentAccess:
         self._unreadable: OrderedDict[tuple[object, ...], tuple[int, int]] = OrderedDict()  # read -> (failures that count, when the last one was)
         self.now_ms: Callable[[], int] | None = None  # for failed reads; without a clock each failure counts
         self.missing: dict[GroupKey, str] = {}  # the last segment of a group that a reader did not find: see `GroupLog.lost_segment`
+        self.ranges = False
+        self.with_gaps: set[GroupKey] = set()
         self._lock = Lock()
 
     def count_unreadable(self, read: tuple[object, ...]) -> int:
@@ -159,10 +162,11 @@ class Wanted(NamedTuple):
 class ReadJob:
     """See `wal.api.ReadJob`."""
 
-    __slots__ = ("_access", "_end", "_group", "_path", "_start", "_wanted", "entries")
+    __slots__ = ("_access", "_end", "_group", "_path", "_start", "_wanted", "entries", "ranges")
 
     def __init__(self, entries: list[Entry]) -> None:
         self.entries = entries
+        self.ranges = False  # a read by index returns gap frames as ranges
         self._access: SegmentAccess | None = None
 
     def plan(self, access: SegmentAccess, place: tuple[str, GroupKey, int, int | None], wanted: Wanted) -> None:
@@ -197,8 +201,8 @@ class ReadJob:
 
     def _find(self, access: SegmentAccess) -> None:
         file = access.fs.open(self._path)
+        reader = SegmentReader(file, self._path, self._group)
         try:
-            reader = SegmentReader(file, self._path, self._group)
             entries = self._read_from_hint(access, reader)
             if entries:
                 self.entries = entries
@@ -217,6 +221,8 @@ class ReadJob:
                 raise DamageError(f"{self._path}: entries before position {self._end} are missing (index, offset, timestamp: {self._wanted[:3]})")
             self.entries = entries
         finally:
+            if reader.met_gaps:
+                access.with_gaps.add(self._group)
             file.close()
 
     def _read_from_hint(self, access: SegmentAccess, reader: SegmentReader) -> list[Entry]:
@@ -268,8 +274,8 @@ class ReadJob:
             return read_entries(reader, start, end, max(low, 0), stop, max_bytes, True)[0]
         if offset >= 0:
             return self._read_from_offset(access, reader, start, end, (offset, stop, max_bytes))
-        entries, _ = read_entries(reader, start, end, low, stop, max_bytes)
-        return entries if entries and entries[0].index == low else []
+        entries, _ = read_entries(reader, start, end, low, stop, max_bytes, ranges=self.ranges)
+        return entries if entries and entries[0].index - entries[0].merged <= low else []
 
 
 class StartStateReader:
@@ -306,13 +312,14 @@ def _place(log: Log, access: SegmentAccess, info: SegmentInfo, start: int | None
     return path, log.key, info.end_position, start
 
 
-def plan_read(log: Log, access: SegmentAccess, low: int, max_bytes: int) -> ReadJob:
+def plan_read(log: Log, access: SegmentAccess, low: int, max_bytes: int, for_client: bool) -> ReadJob:
     """Plan a read from index `low`; uses the entries in memory if possible."""
     job = ReadJob(log.memory_slice(low, max_bytes) or [])
     if job.entries or low < log.first_index or low > log.last_index:
         return job
     info = log.durable.segments.find(low, first_index_of)
     if info is not None and low <= info.last_index:
+        job.ranges = for_client or access.ranges
         start = _recent(info.recent, low, "first_index")
         job.plan(access, _place(log, access, info, start), Wanted(low, -1, -1, info.last_index + 1, max_bytes))
     return job

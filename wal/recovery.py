@@ -26,6 +26,7 @@ from wal.frame import (
     unpack_created,
     unpack_header,
 )
+from wal.gaps import first_index
 from wal.journal import BLOCK_HEADER_BYTES, BlockHeader, BlockKind, unpack_block
 from wal.segment import SegmentInfo
 from wal.settings import BLOCK_BYTES
@@ -208,7 +209,7 @@ def _was_ignored(file: ScannedFile, place: BlockHeaderAt, after: BlockHeaderAt) 
 
 @dataclass(slots=True)
 class RecoveredGroup:
-    """State of a group during replay. `raw`: entries after the segments by index, with their journal generation."""
+    """State of a group during replay. `raw`: entries after the segments by their first index, with their journal generation."""
 
     group_id: GroupId
     topic: str
@@ -237,14 +238,16 @@ class RecoveredGroup:
         segments = self.durable.segments
         index, last_term, offset = segments.written_index, segments.written_term, segments.written_offset
         whole = True
+        kept: dict[int, tuple[Entry, int]] = {}
         while index < last:
             found = self.raw.get(index + 1)
             if found is None or found[0].term < last_term or found[0].base_offset != offset:
                 whole = False
                 break
-            index += 1
+            kept[index + 1] = found
+            index = found[0].index
             last_term, offset = found[0].term, found[0].base_offset + found[0].record_count
-        self.raw = {key: value for key, value in self.raw.items() if segments.written_index < key <= index}
+        self.raw = kept
         self.last_index, self.last_term, self.next_offset = index, last_term, offset
         if not whole or (last > segments.written_index and last_term != term):
             self.broken = self.broken or f"entries {index + 1}..{last} are missing in the journal"
@@ -259,7 +262,7 @@ class RecoveredGroup:
             del self.raw[key]
         if self.last_index >= index:
             self.last_index = index - 1
-            found = self.raw.get(index - 1)
+            found = self.raw.get(index - 1) or next((one for one in self.raw.values() if one[0].index == index - 1), None)
             if found is not None:
                 self.last_term, self.next_offset = found[0].term, found[0].base_offset + found[0].record_count
             else:
@@ -267,11 +270,11 @@ class RecoveredGroup:
 
     def add(self, header: Header, payload: memoryview, generation: int) -> None:
         """Apply an entry frame."""
-        index = header.index
+        index = first_index(header, payload)
         if index <= self.durable.segments.written_index:
             return
         if self.expected is not None:
-            if not self.proven_terms or (index <= self.expected[0] and run_term(self.durable.runs, index) == header.term):
+            if not self.proven_terms or (header.index <= self.expected[0] and run_term(self.durable.runs, index) == header.term):
                 self.raw[index] = (entry_of(header, bytes(payload)), generation)
             return
         if self.broken:
@@ -289,7 +292,7 @@ class RecoveredGroup:
             )
             return
         self.raw[index] = (entry_of(header, bytes(payload)), generation)
-        self.last_index, self.last_term, self.next_offset = index, header.term, header.base_offset + header.record_count
+        self.last_index, self.last_term, self.next_offset = header.index, header.term, header.base_offset + header.record_count
 
     def reset(self, header: Header, payload: memoryview) -> None:
         """Apply a snapshot_installed frame."""
@@ -306,13 +309,15 @@ class RecoveredGroup:
         durable.last_index, durable.last_term = self.last_index, self.last_term
         truncate_runs(durable.runs, durable.segments.written_index + 1)
         durable.ranges = []
-        for index in range(durable.segments.written_index + 1, self.last_index + 1):
+        index = durable.segments.written_index + 1
+        while index <= self.last_index:
             entry, generation = self.raw[index]
             self.entries.append(entry)
             if not durable.ranges or durable.ranges[-1][1] != generation:
                 durable.ranges.append((index, generation))
             if entry.kind == EntryKind.CONFIGURATION:
                 durable.configurations.append((index, entry.payload()))
+            index = entry.index + 1
         extend_runs(durable.runs, self.entries)
         durable.advance_start()
         if durable.applied is not None and durable.applied.index > self.last_index:

@@ -18,11 +18,11 @@ from crc32c import crc32c
 
 from wal.api import Rewrite, StartState, Visit
 from wal.durable import DurableLog
-from wal.entry import Entry, EntryKind
+from wal.entry import RANGE, Entry, EntryKind
 from wal.errors import DamageError, InvariantError, check
 from wal.filesystem import FileSystem, check_space
-from wal.frame import BadFrame, Control, FrameKind, Header, Item, entry_of
-from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap
+from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, Item, entry_of
+from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap, first_index, joined
 from wal.region import RegionWriter
 from wal.segment import (
     Describe,
@@ -45,7 +45,8 @@ WORK_DIRECTORY = "rewriting"
 
 
 class SegmentFiles(NamedTuple):
-    """The segment files of one log, and how to write them. `root`: the data directory. `aside`: another directory for new segments, "" for none."""
+    """The segment files of one log, and how to write them. `root`: the data directory. `aside`: another directory for new segments, "" for none.
+    `ranges`: emptied entries are written as ranges, not as gap frames."""
 
     fs: FileSystem
     root: str
@@ -54,6 +55,7 @@ class SegmentFiles(NamedTuple):
     describe: Describe
     settings: WalSettings
     aside: str = ""
+    ranges: bool = False
 
     @property
     def directory(self) -> str:
@@ -64,19 +66,20 @@ class SegmentFiles(NamedTuple):
 
     def frames(self, infos: Sequence[SegmentInfo]) -> Iterator[tuple[Header, memoryview, Sequence[int]]]:
         """Yield (header, payload, record counts of a gap) of the entries and gaps of `infos`. The entries of gaps are not restored: an old log has
-        billions. Raises FileNotFoundError when the log has released a segment."""
+        billions. With `ranges`, gaps appear as ranges. Raises FileNotFoundError when the log has released a segment."""
         for info in infos:
             path = self.path(info)
             file = self.fs.open(path)
             try:
                 reader, expected = SegmentReader(file, path, self.group), info.first_index
-                for position, header, payload in reader.frames(BLOCK_BYTES, info.end_position):
+                for position, header, payload in (reader.merged_frames if self.ranges else reader.frames)(BLOCK_BYTES, info.end_position):
                     if header.kind not in (FrameKind.ENTRY, FrameKind.GAP):
                         continue
-                    if header.index != expected:  # a misplaced block has valid checksums; in a new gap it could never be found
-                        raise DamageError(f"{path}: position {position}: index {header.index} instead of {expected}")
+                    first = first_index(header, payload) if header.flags == RANGE else header.index
+                    if first != expected:  # a misplaced block has valid checksums; in a new gap it could never be found
+                        raise DamageError(f"{path}: position {position}: index {first} instead of {expected}")
                     counts = reader.gap_counts(position, header, payload) if header.kind == FrameKind.GAP else ()
-                    expected += len(counts) or 1
+                    expected = header.index + (len(counts) or 1)
                     yield header, payload, counts
                 if expected != info.last_index + 1:
                     raise DamageError(f"{path}: position {info.end_position}: the entries end at {expected - 1} instead of {info.last_index}")
@@ -98,14 +101,15 @@ class Order(msgspec.Struct, array_like=True, frozen=True):
     settings: WalSettings
     infos: list[SegmentInfo]
     number: int = 0
+    ranges: bool = False
 
     @classmethod
     def of(cls, files: SegmentFiles, infos: Sequence[SegmentInfo], number: int = 0) -> bytes:
-        return msgspec.msgpack.encode(cls(files.root, files.topic, *files.group, files.settings, list(infos), number))
+        return msgspec.msgpack.encode(cls(files.root, files.topic, *files.group, files.settings, list(infos), number, files.ranges))
 
     def files(self, fs: FileSystem, describe: Describe) -> SegmentFiles:
         aside = f"{self.root}/{WORK_DIRECTORY}"
-        return SegmentFiles(fs, self.root, self.topic, (self.topic_id, self.partition), describe, self.settings, aside)
+        return SegmentFiles(fs, self.root, self.topic, (self.topic_id, self.partition), describe, self.settings, aside, self.ranges)
 
 
 class Result(msgspec.Struct, array_like=True, frozen=True):
@@ -153,7 +157,7 @@ class RewriteJob:
     """See `wal.api.RewriteJob`. `made`: the new segment when the work is done, else None. `changed`: it differs from the old ones, and is durable.
     Without a change the old ones stay."""
 
-    __slots__ = ("_complete", "_files", "_gap", "_log_exists", "_rewrite", "_work", "_writer", "changed", "infos", "made", "number")
+    __slots__ = ("_complete", "_files", "_gap", "_log_exists", "_range", "_rewrite", "_work", "_writer", "changed", "infos", "made", "number")
 
     def __init__(
         self,
@@ -175,6 +179,7 @@ class RewriteJob:
         self._complete = complete
         self.changed = len(infos) > 1  # to combine segments is a change, too
         self._gap: Gap | None = None
+        self._range: Entry | None = None
         self._writer = RegionWriter(files.settings.buffer_bytes)
         self._work = self._run()
 
@@ -242,6 +247,7 @@ class RewriteJob:
             elif counts:
                 self._add_to_gap(header, counts, items)
             else:
+                self.changed |= header.length != HEADER_BYTES + len(payload)  # gap frames have become a range
                 self._add(entry_of(header, payload), items)
             read += header.length + COUNT_BYTES * len(counts)
             if read >= STEP_BYTES:
@@ -266,18 +272,28 @@ class RewriteJob:
             file.close()
 
     def _add(self, entry: Entry, items: list[Item]) -> None:
-        """Add an entry to `items`, with its new payload. Consecutive entries without a payload become one gap frame."""
+        """Add an entry to `items`, with its new payload. Consecutive entries without a payload become one range or gap frame."""
         if entry.kind == EntryKind.DATA and entry.size:
             payload = entry.chunks[0]
             new = self._rewrite.payload(entry.base_offset, payload)
             if new is not payload:
                 entry.chunks, entry.size, entry.payload_crc = (new,) if new else (), len(new), crc32c(new)
                 self.changed = True
-        if entry.size or entry.kind not in (EntryKind.DATA, EntryKind.NOOP):
+        emptied = not entry.size and entry.kind in (EntryKind.DATA, EntryKind.NOOP)
+        if self._files.ranges and (emptied or entry.kind == RANGE):
+            self._add_to_range(entry, items)
+        elif not emptied:
             self._end_gap(items)
             items.append(entry)
         else:
             self._add_to_gap(entry, (entry.record_count,), items)
+
+    def _add_to_range(self, entry: Entry, items: list[Item]) -> None:
+        longer = None if self._range is None else joined(self._range, entry)
+        if longer is None:
+            self._end_gap(items)
+        self._range = longer or entry
+        self.changed |= longer is not None
 
     def _add_to_gap(self, emptied: Entry | Header, counts: Sequence[int], items: list[Item]) -> None:
         """`emptied`: an entry, or the header of an earlier gap."""
@@ -290,6 +306,9 @@ class RewriteJob:
         if self._gap is not None:
             items.append(self._gap.frame())
             self._gap = None
+        if self._range is not None:
+            items.append(self._range)
+            self._range = None
 
     def _write(self, made: SegmentInfo, items: Sequence[Item], state: StartState | None = None) -> None:
         """Write a piece of the new segment: `items`, or the state with which it begins. Does nothing without either."""

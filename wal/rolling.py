@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import pairwise
 from operator import attrgetter
@@ -11,6 +12,7 @@ from wal.api import SegmentSummary, StartState
 from wal.entry import Entry
 from wal.segment import SegmentInfo
 
+_index_of = attrgetter("index")
 _size_of = attrgetter("size")
 _timestamp_of = attrgetter("max_timestamp")
 
@@ -43,9 +45,9 @@ def summarize(infos: Sequence[SegmentInfo], first: SegmentSummary, starts: Seque
     """
     found = [summary_of(info, after.first_offset) for info, after in pairwise(infos)]
     current = summary_of(infos[-1], first.first_offset) if infos else first
-    at, first_index = 0, entries[0].index if entries else 0
+    at = 0
     for start in (*starts, None):
-        stop = len(entries) if start is None else max(at, min(start.state.index + 1 - first_index, len(entries)))
+        stop = len(entries) if start is None else bisect_right(entries, start.state.index, at, key=_index_of)
         if stop > at:  # there may be thousands of entries: no Python code for each
             part, last = entries[at:stop], entries[stop - 1]
             current = current._replace(

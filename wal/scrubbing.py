@@ -68,15 +68,18 @@ class CheckJob:
         if (head.topic_id, head.partition) != self._group:
             raise DamageError(f"{self.path}: position 0: the file belongs to another partition")
         reader = SegmentReader(file, self.path, self._group, STEP_BYTES)
-        for position, header, payload in reader.frames(BLOCK_BYTES, info.end_position):
-            if header.kind in (FrameKind.ENTRY, FrameKind.GAP):
-                if header.index != index:
-                    raise DamageError(f"{self.path}: position {position}: entry {header.index} where {index} should be")
-                index += len(reader.gap_counts(position, header, payload)) if header.kind == FrameKind.GAP else 1
+        for position, header, payload in reader.merged_frames(BLOCK_BYTES, info.end_position):
+            if header.kind == FrameKind.ENTRY:
+                first, last = reader.indexes(position, header, payload)
+                if first != index:
+                    raise DamageError(f"{self.path}: position {position}: entry {first} where {index} should be")
+                index = last + 1
             end = position + header.length
             if end - start >= STEP_BYTES:
                 self.step_bytes, start = end - start, end
                 yield False
+        if reader.met_gaps:
+            self._access.with_gaps.add(self._group)
         if index != self.next_index:
             raise DamageError(f"{self.path}: position {info.end_position}: entries {index} to {info.last_index} are missing")
         self.step_bytes = info.end_position - start

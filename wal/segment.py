@@ -10,12 +10,12 @@ import errno
 import struct
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from crc32c import crc32c
 
 from wal.api import StartState
-from wal.entry import Buffer, Entry, EntryKind
+from wal.entry import RANGE, Buffer, Entry, EntryKind, range_entry
 from wal.errors import UNREADABLE, DamageError, check
 from wal.filesystem import File, FileSystem, read_file
 from wal.frame import (
@@ -32,7 +32,7 @@ from wal.frame import (
     unpack_header,
     unpack_state,
 )
-from wal.gaps import entries_of, record_counts, whole_gap
+from wal.gaps import RUN_BYTES_MAX, continues_run, entries_of, first_index, record_counts
 from wal.pauses import give_way
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES
@@ -262,7 +262,9 @@ class PieceTask:
             if entry.kind == EntryKind.DATA:
                 known = entry.max_timestamp
                 stamp = max(stamp, known if known >= 0 else describe(entry.chunks))
-        return PieceRecord(first.index, first.base_offset, position, stamp, first.term, self.size)
+        item: Item = first
+        index = first.index - (item.merged if isinstance(item, Entry) else 0)  # a rewrite passes gap frames, too
+        return PieceRecord(index, first.base_offset, position, stamp, first.term, self.size)
 
     def _start_segment(self, fs: FileSystem) -> None:
         fs.mkdir(self.directory)
@@ -303,19 +305,21 @@ class SegmentReader:
     """Iterates over the frames of one segment file. Raises DamageError with file, position and reason.
 
     Reads windows of the file; payloads are views of them. A frame larger than the window is read by itself, together with the next header.
+    `met_gaps`: a gap frame was read.
     """
 
-    __slots__ = ("_file", "_group", "_path", "_window")
+    __slots__ = ("_file", "_group", "_path", "_window", "met_gaps")
 
     def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES) -> None:
         self._file = file
         self._path = path
         self._group = group
         self._window = window_bytes
+        self.met_gaps = False
 
     def frames(self, position: int, end: int, skip_below: int = 0) -> Iterator[tuple[int, Header, memoryview]]:
         """(position, header, payload) of each frame in [position, end), pad frames included. Payloads of entries with an index below `skip_below`
-        are not checked, except for gaps; an empty view is returned for them."""
+        are not checked, except for gaps and ranges; an empty view is returned for them."""
         data = memoryview(b"")
         start = position  # position in the file of data[0]
         window = min(FIRST_WINDOW_BYTES, self._window) >> 1
@@ -330,7 +334,7 @@ class SegmentReader:
                 header = unpack_header(data, at, end - position)
                 if self._group is not None and (header.topic_id, header.partition) != self._group:
                     raise BadFrame("frame of another partition")
-                if header.kind == FrameKind.PAD or (header.index < skip_below and header.kind != FrameKind.GAP):
+                if header.kind == FrameKind.PAD or (header.index < skip_below and header.kind != FrameKind.GAP and header.flags != RANGE):
                     yield position, header, memoryview(b"")
                 else:
                     if len(data) - at < header.length:
@@ -346,17 +350,53 @@ class SegmentReader:
                 if not small % FRAMES_PER_STEP:
                     give_way()
 
+    def merged_frames(self, position: int, end: int, skip_below: int = 0) -> Iterator[tuple[int, Header, memoryview]]:
+        """Like `frames` without pads, but consecutive gap frames appear as one range, whose `length` covers them. Only the last is decompressed."""
+        first: Header | None = None
+        last: tuple[int, Header, memoryview] | None = None
+        for frame in self.frames(position, end, skip_below):
+            at, header, _ = frame
+            if header.kind == FrameKind.PAD:
+                continue
+            if first is not None and last is not None:
+                if at - position < RUN_BYTES_MAX and continues_run(first, last[1], header):
+                    last = frame
+                    continue
+                yield self._as_range(position, first, *last)
+                first = None
+            if header.kind == FrameKind.GAP:
+                position, first, last = at, header, frame
+            else:
+                yield frame
+        if first is not None and last is not None:
+            yield self._as_range(position, first, *last)
+
+    def _as_range(self, start: int, first: Header, at: int, last: Header, payload: memoryview) -> tuple[int, Header, memoryview]:
+        index = self.indexes(at, last, payload)[1]
+        made = range_entry(first.term, first.index, index, first.base_offset, last.base_offset + last.record_count)
+        header = replace(first, length=at + last.length - start, payload_crc=made.payload_crc, index=index, record_count=made.record_count)
+        header.kind, header.flags = FrameKind.ENTRY, RANGE
+        return start, header, memoryview(made.payload())
+
+    def indexes(self, position: int, header: Header, payload: memoryview) -> tuple[int, int]:
+        """Index of the first and of the last entry in the frame at `position`."""
+        if header.kind == FrameKind.GAP:
+            return header.index, header.index + len(self.gap_counts(position, header, payload)) - 1
+        return first_index(header, payload), header.index
+
     def gap_counts(self, position: int, header: Header, payload: memoryview) -> Sequence[int]:
         """The record count of each entry of the gap frame at `position`. Much cheaper than `restore`."""
+        self.met_gaps = True
         try:
             return record_counts(header, payload)
         except BadFrame as error:
             raise DamageError(f"{self._path}: position {position}: {error}") from error
 
-    def restore(self, position: int, header: Header, payload: memoryview, for_client: bool) -> list[Entry]:
-        """The emptied entries of the gap frame at `position`; `for_client`: one entry that stands for them."""
+    def restore(self, position: int, header: Header, payload: memoryview) -> list[Entry]:
+        """The emptied entries of the gap frame at `position`."""
+        self.met_gaps = True
         try:
-            return [whole_gap(header, payload)] if for_client else list(entries_of(header, payload))
+            return list(entries_of(header, payload))
         except BadFrame as error:
             raise DamageError(f"{self._path}: position {position}: {error}") from error
 
@@ -438,7 +478,7 @@ def rebuild_index(fs: FileSystem, path: str, group: GroupKey, end_position: int,
             if position % BLOCK_BYTES == 0:
                 if records:
                     records[-1].size = position - records[-1].position
-                first = header.index + (header.kind == FrameKind.STATE)
+                first = first_index(header, payload) + (header.kind == FrameKind.STATE)
                 records.append(PieceRecord(first, header.base_offset, position, -1, header.term, end_position - position))
             if header.kind == FrameKind.ENTRY and header.flags == EntryKind.DATA:
                 records[-1].max_timestamp = max(records[-1].max_timestamp, describe((payload,)))
@@ -448,23 +488,32 @@ def rebuild_index(fs: FileSystem, path: str, group: GroupKey, end_position: int,
 
 
 def read_entries(
-    reader: SegmentReader, position: int, end: int, low: int, stop: int, max_bytes: int, for_client: bool = False, count_max: int = 1 << 62
+    reader: SegmentReader,
+    position: int,
+    end: int,
+    low: int,
+    stop: int,
+    max_bytes: int,
+    for_client: bool = False,
+    count_max: int = 1 << 62,
+    ranges: bool = False,
 ) -> tuple[list[Entry], int]:
     """Consecutive entries with low ≤ index < stop from the piece at `position` on, and the position after the last of them.
 
-    At least one, then up to `max_bytes` of payload and about `count_max` entries. `for_client`: the entry that crosses `max_bytes` too, and one entry
-    for each gap.
+    At least one, then up to `max_bytes` of payload and about `count_max` entries. `for_client`: the entry that crosses `max_bytes` too. Gap frames
+    are read as ranges `for_client` or with `ranges`, else their entries are restored.
     """
     entries: list[Entry] = []
     size = behind = 0
     expected = -1
-    for at, header, payload in reader.frames(position, end, low):
+    for at, header, payload in (reader.merged_frames if for_client or ranges else reader.frames)(position, end, low):
         if header.kind in (FrameKind.PAD, FrameKind.STATE):
             continue
-        if header.kind not in (FrameKind.ENTRY, FrameKind.GAP) or (expected >= 0 and header.index != expected):
-            raise DamageError(f"{reader._path}: position {at}: index {header.index} instead of {expected}")
+        first = first_index(header, payload) if header.flags == RANGE else header.index
+        if header.kind not in (FrameKind.ENTRY, FrameKind.GAP) or (expected >= 0 and first != expected):
+            raise DamageError(f"{reader._path}: position {at}: index {first} instead of {expected}")
         if header.kind == FrameKind.GAP:
-            emptied = reader.restore(at, header, payload, for_client)
+            emptied = reader.restore(at, header, payload)
             expected = emptied[-1].index + 1
             emptied = [entry for entry in emptied if low <= entry.index < stop]
             if emptied:
@@ -477,10 +526,10 @@ def read_entries(
         expected = header.index + 1
         if header.index < low:
             continue
-        if header.index >= stop or (entries and not for_client and size + header.payload_bytes > max_bytes):
+        if header.index >= stop or (entries and not for_client and size + len(payload) > max_bytes):
             break
         entries.append(entry_of(header, payload))
-        size += header.payload_bytes
+        size += header.length - HEADER_BYTES  # of a range: all gap frames that were read for it
         behind = at + header.length
         if (for_client and size >= max_bytes) or len(entries) >= count_max:
             break

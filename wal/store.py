@@ -262,7 +262,7 @@ class WalStore:
         return self.settings.segment_piece_bytes
 
     def segment_files(self, log: GroupLog) -> SegmentFiles:
-        return SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings)
+        return SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings, ranges=self.access.ranges)
 
     def quarantine_changed(self, log: GroupLog) -> None:
         if log.quarantined and not log.deleted:

@@ -11,6 +11,8 @@ TRASH: Final = 3
 LIMITS: Final = 3
 """Of tasks. They are a field of a record, which older nodes ignore."""
 ACLS: Final = 4
+RANGES: Final = 5
+"""No record type: ranges of emptied entries in the logs of partitions (`wal.gaps`)."""
 
-FEATURE_LEVEL: Final = 4
+FEATURE_LEVEL: Final = 5
 """The highest level that this version knows. Raise it for a new record type."""

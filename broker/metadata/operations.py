@@ -15,7 +15,7 @@ from broker.metadata.acl_operations import check_settings as check_acl_settings
 from broker.metadata.builder import DEFAULT_BROKER, RESOURCE_BROKER, RESOURCE_TOPIC, broker_record
 from broker.metadata.draft import Draft, OperationResult
 from broker.metadata.image import BrokerImage, MetadataImage
-from broker.metadata.levels import ACLS, TRASH
+from broker.metadata.levels import ACLS, RANGES, TRASH
 from broker.metadata.reassignment_operations import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.removal import UnregisterBroker
 from broker.metadata.task_operations import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
@@ -358,6 +358,14 @@ class BumpGeneration(OperationBase, frozen=True, omit_defaults=True):
         return OperationResult(value=current + 1)
 
 
+class UseRanges(OperationBase, frozen=True, omit_defaults=True):
+    """Allow ranges in the logs of partitions. Refused while a broker does not know them."""
+
+    def execute(self, draft: Draft) -> OperationResult:
+        draft.use_level(RANGES)
+        return OperationResult()
+
+
 Operation = (
     CreateTopics
     | DeleteTopics
@@ -382,6 +390,7 @@ Operation = (
     | EmptyTrash
     | CreateAcls
     | DeleteAcls
+    | UseRanges
 )
 
 __all__ = [
@@ -415,4 +424,5 @@ __all__ = [
     "StartTask",
     "TopicKey",
     "UnregisterBroker",
+    "UseRanges",
 ]

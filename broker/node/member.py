@@ -37,6 +37,7 @@ from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
 from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
 from broker.replicas.move_limits import MoveLimits
+from broker.replicas.ranges import RangeSwitch
 from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from broker.replicas.repair import DamagedFiles, Repair
 from broker.replicas.retention import Retention
@@ -124,6 +125,7 @@ class Member:
         self.attention = Attention(self.driver, base.image, self._is_at_rest)
         self.copying = Copying(self.driver)
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
+        self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
         self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
         self.consumer_lag, self.lags, self.tracing = self._observers(base)
         self.scrubbing = _scrubbing(base)
@@ -232,6 +234,7 @@ class Member:
         return self._base.image().holders(group)
 
     def _compact(self, now_ms: int) -> None:
+        self._ranges.run(now_ms, self.replicas.by_id.values(), self.cleaning.passes)
         self.cleaning.run(now_ms, self.replicas.by_id)
 
     def _agree(self, now_ms: int) -> None:

@@ -182,7 +182,7 @@ class TimestampLookup:
         log = self._group.log
         entries = log.memory_slice(index, PIECE_BYTES)
         if entries is None:
-            self._run(SearchJob(self._search, self._wanted, log.read_job(index, PIECE_BYTES)))
+            self._run(SearchJob(self._search, self._wanted, log.read_job(index, PIECE_BYTES, for_client=True)))
         elif entries and entries[0].base_offset < self._wanted.end_offset:
             self._run(SearchJob(self._search, self._wanted, None, entries))
         else:

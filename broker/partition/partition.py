@@ -199,7 +199,8 @@ class Partition:
         before = self._marks.high_watermark
         rolling = self._rolling
         for entry in entries:
-            if entry.base_offset != self._marks.high_watermark:
+            past = self._marks.high_watermark - entry.base_offset  # a restored state may be from inside a range
+            if past and not (entry.index - entry.merged <= self._applied_index and 0 < past <= entry.record_count):
                 check(False, f"{self.topic}-{self.index}: {entry!r} does not follow {self._marks.high_watermark}")
             if rolling.applied_bytes + entry.size > rolling.limit_bytes and rolling.applied_bytes:
                 self._start_segment()
@@ -207,6 +208,8 @@ class Partition:
                 self._apply_data(entry)
             elif entry.kind == EntryKind.COMMAND:
                 self._apply_command(entry)
+            elif entry.kind == EntryKind.RANGE:
+                self._marks.high_watermark = entry.base_offset + entry.record_count
             self._applied_index = entry.index
             rolling.applied_bytes += entry.size + ENTRY_OVERHEAD_BYTES
         self._appender.on_applied(self._applied_index)

@@ -19,10 +19,15 @@ from broker.partition.producers import ProducerTable
 from broker.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
 from broker.records.builder import gap_batch
 from wal.api import ReadJob
-from wal.entry import Buffer, Entry, EntryKind, GroupId
+from wal.entry import RANGE, Buffer, Entry, EntryKind, GroupId
 from wal.errors import DamageError
 
 _CURSORS = 64
+EMPTY_READS_MAX = 16
+"""Reads of one fetch that may find nothing, so that its response is not late."""
+
+Wanted = tuple[int, int, bool, bool, int]
+"""(offset, max bytes, read committed, at least one batch, reads that have found nothing)."""
 
 
 class Cursors:
@@ -85,7 +90,14 @@ class Reader:
             self._context.read_cache.forget(self._group_id)
 
     def read(
-        self, offset: int, max_bytes: int, current_leader_epoch: int, read_committed: bool, min_one: bool, done: Callable[[ReadResult], None]
+        self,
+        offset: int,
+        max_bytes: int,
+        current_leader_epoch: int,
+        read_committed: bool,
+        min_one: bool,
+        done: Callable[[ReadResult], None],
+        empty_reads: int = 0,
     ) -> None:
         error = self.fenced(current_leader_epoch)
         if error is ErrorCode.NONE:
@@ -101,11 +113,11 @@ class Reader:
             done(self._result(ErrorCode.NONE))
             return
         log = self._appender.group.log
-        wanted = offset, max_bytes, read_committed, min_one
+        wanted = offset, max_bytes, read_committed, min_one, empty_reads
         index = log.index_of_offset(offset)
         entries: Sequence[Entry] | None = log.memory_slice(index, max(max_bytes, 1)) if index is not None else None
         if entries is not None:
-            result, reached = self._gather(entries, *wanted)
+            result, reached = self._gather(entries, wanted)
             if result.size:
                 done(result)
             else:
@@ -116,7 +128,7 @@ class Reader:
         if cached is None:
             self._read_disk((), log.read_job_at_offset(offset, max(max_bytes, 1)), wanted, done)
             return
-        result, reached = self._gather((cached,), *wanted)
+        result, reached = self._gather((cached,), wanted)
         if not result.size:
             self._found_nothing(result, reached, wanted, done)
         elif reached >= visible or reached < cached.base_offset + cached.record_count or 2 * result.size >= max_bytes:
@@ -124,7 +136,7 @@ class Reader:
         else:  # little is left of the entry in memory: also read what follows
             self._read_disk((cached,), log.read_job_at_offset(reached, max_bytes - result.size), wanted, done)
 
-    def _read_disk(self, head: Sequence[Entry], job: ReadJob, wanted: tuple[int, int, bool, bool], done: Callable[[ReadResult], None]) -> None:
+    def _read_disk(self, head: Sequence[Entry], job: ReadJob, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
         """Respond with the entries in `head` and those that `job` reads after them."""
         term, offset = self._appender.group.term, wanted[0]
 
@@ -139,7 +151,7 @@ class Reader:
                 done(self._result(ErrorCode.KAFKA_STORAGE_ERROR))
             else:
                 try:
-                    result, reached = self._gather((*head, *job.entries), *wanted)
+                    result, reached = self._gather((*head, *job.entries), wanted)
                     self._keep_rest(job.entries[-1], reached)
                     if not result.size:
                         self._found_nothing(result, reached, wanted, done)
@@ -151,16 +163,16 @@ class Reader:
 
         self._appender.group.read(job, finish)
 
-    def _found_nothing(self, result: ReadResult, reached: int, wanted: tuple[int, int, bool, bool], done: Callable[[ReadResult], None]) -> None:
-        """Respond after a read without batches. If compaction has removed everything up to `reached`, go on there. If nothing follows, return a batch
-        without records, which moves the consumer on: otherwise it would ask for the same offset again and again."""
-        offset, max_bytes, read_committed, min_one = wanted
+    def _found_nothing(self, result: ReadResult, reached: int, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
+        """Respond after a read without batches. If compaction has removed everything up to `reached`, go on there. If nothing follows soon, return a
+        batch without records, which moves the consumer on: otherwise it would ask for the same offset again and again."""
+        offset, max_bytes, read_committed, min_one, empty_reads = wanted
         if reached == offset:
             done(result)
-        elif reached < (self.last_stable_offset if read_committed else self._marks.high_watermark):
-            self.read(reached, max_bytes, -1, read_committed, min_one, done)
+        elif empty_reads < EMPTY_READS_MAX and reached < (self.last_stable_offset if read_committed else self._marks.high_watermark):
+            self.read(reached, max_bytes, -1, read_committed, min_one, done, empty_reads + 1)
         else:
-            bridge = gap_batch(offset, reached - 1)
+            bridge = gap_batch(max(offset, reached - 0x7FFFFFFF), reached - 1)
             done(result._replace(chunks=(bridge,), size=len(bridge)))
 
     def _keep_rest(self, last: Entry, reached: int) -> None:
@@ -169,8 +181,9 @@ class Reader:
         if cache is not None and reached < behind <= self._marks.high_watermark:
             cache.put(self._group_id, last)
 
-    def _gather(self, entries: Sequence[Entry], offset: int, max_bytes: int, read_committed: bool, min_one: bool) -> tuple[ReadResult, int]:
+    def _gather(self, entries: Sequence[Entry], wanted: Wanted) -> tuple[ReadResult, int]:
         """Return the part of `entries` that may be returned, and the offset after it."""
+        offset, max_bytes, read_committed, min_one, _ = wanted
         marks, stable = self._marks, self.last_stable_offset
         end = stable if read_committed else marks.high_watermark
         chunks, size, reached = gather(entries, offset, end, max_bytes, min_one, self.cursors)
@@ -196,6 +209,8 @@ def gather(entries: Sequence[Entry], offset: int, end_offset: int, max_bytes: in
     reached = offset
     for entry in entries:
         if entry.kind != EntryKind.DATA or entry.base_offset + entry.record_count <= offset:
+            if entry.kind == RANGE:
+                reached = max(reached, min(entry.base_offset + entry.record_count, end_offset))
             continue
         if entry.base_offset >= end_offset or len(chunks) >= CHUNKS_MAX:
             break

@@ -135,7 +135,7 @@ class Cleaning:
         sealed = log.sealed_segments()
         if partition.survey.end_offset:
             sealed = partition.segments()[: len(sealed)]
-        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms())
+        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms(), log.has_gap_frames())
 
     def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")
@@ -162,6 +162,7 @@ class Cleaning:
         if end_offset < 0:
             self._retry_ms[partition.group_id] = self._clock.now_ms() + RETRY_MS
             return
+        partition.group.log.forget_gap_frames()
         self.passes += 1
         total.passes += 1
         total.last_ms = self._wall_time_ms()

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from raft.core.log_view import last_index_within_term
 from raft.core.message import Message, MessageType
 from raft.core.state import CoreState
-from wal.entry import Entry
+from wal.entry import Entry, range_entry
 from wal.errors import InvariantError
 
 APPEND_RESPONSE = MessageType.APPEND_RESPONSE
@@ -23,15 +23,22 @@ def on_append(core: CoreState, message: Message) -> None:
         refuse(core, message)
         return
     entries = message.entries
-    last_proven = message.index + len(entries)
+    last_proven = message.index
     if entries:
-        if entries[0].index != message.index + 1 or entries[-1].index != last_proven:
+        last_proven = entries[-1].index
+        if (entries[0].index != message.index + 1 or last_proven != message.index + len(entries)) and not follow_each_other(message.index, entries):
             return  # malformed: the entries are not consecutive
         store(core, entries)
     if last_proven > core.proven_index:
         core.proven_index = last_proven
     commit_proven(core, message.commit, last_proven)
     acknowledge(core, message.sender, last_proven)
+
+
+def follow_each_other(previous: int, entries: Sequence[Entry]) -> bool:
+    """Whether `entries`, some of which may be ranges, continue the index `previous`. The first range may include it."""
+    first = entries[0].index - entries[0].merged
+    return first <= previous + 1 <= entries[0].index and entries[-1].index + 1 - first == sum([entry.merged + 1 for entry in entries])
 
 
 def matches_previous(core: CoreState, index: int, term: int) -> bool:
@@ -49,16 +56,20 @@ def matches_previous(core: CoreState, index: int, term: int) -> bool:
 def store(core: CoreState, entries: Sequence[Entry]) -> None:
     """Append those of `entries` that are new. Truncate the log first if it conflicts with them."""
     log = core.log
-    first = entries[0].index
+    first = entries[0].index - entries[0].merged
     if first <= log.last_index:
         skip = count_known(core, entries)
         if skip == len(entries):
             return
         if skip:
             entries = entries[skip:]
-        first = entries[0].index
+        head = entries[0]
+        first = first_unknown(core, head)
         if first <= log.last_index:
             truncate(core, first)
+        end_offset = head.base_offset + head.record_count
+        if first > head.index - head.merged and head.base_offset <= log.next_offset <= end_offset:
+            entries = [range_entry(head.term, first, head.index, log.next_offset, end_offset), *entries[1:]]  # only this log knows that offset
     if entries[0].base_offset != log.next_offset:
         raise InvariantError(f"entry {entries[0]!r} does not follow offset {log.next_offset}: earlier entries differ from the leader's")
     log.append(entries)
@@ -74,6 +85,22 @@ def count_known(core: CoreState, entries: Sequence[Entry]) -> int:
         if entry.index >= first_index and log.term(entry.index) != entry.term:
             return position
     return len(entries)
+
+
+def first_unknown(core: CoreState, entry: Entry) -> int:
+    """The first index of `entry` that the log lacks, or holds with another term. It may hold the beginning of a range, but not its end.
+
+    A binary search: two logs that have the same term at an index are equal up to there (5.3).
+    """
+    log = core.log
+    low, high = max(entry.index - entry.merged, log.first_index), entry.index
+    while low < high:
+        middle = (low + high) // 2
+        if log.term(middle) == entry.term:
+            low = middle + 1
+        else:
+            high = middle
+    return high
 
 
 def truncate(core: CoreState, index: int) -> None:

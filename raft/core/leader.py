@@ -110,7 +110,7 @@ def send_appends(core: CoreState, progress: Progress) -> None:
 
 
 def send_append(core: CoreState, progress: Progress, entries: Sequence[Entry]) -> None:
-    """Send one APPEND with `entries`, which start at the member's next_index. Without entries it is a probe."""
+    """Send one APPEND with `entries`, which start at the member's next_index; a range may start before it. Without entries it is a probe."""
     previous = progress.next_index - 1
     previous_term = core.log.term(previous)
     if previous_term is None:
@@ -118,7 +118,7 @@ def send_append(core: CoreState, progress: Progress, entries: Sequence[Entry]) -
     if len(entries) > core.limits.max_message_entries:
         entries = entries[: core.limits.max_message_entries]
     core.messages.append(Message(APPEND, core.replica, progress.replica, core.term, previous, previous_term, core.commit_index, entries))
-    last, size = previous + len(entries), 0
+    last, size = entries[-1].index if entries else previous, 0
     for entry in entries:
         size += entry.size
     progress.sent(last, size)
@@ -187,7 +187,9 @@ def entries_read(core: CoreState, peer: int, entries: Sequence[Entry]) -> None:
     progress.reading = False
     if not entries:
         progress.paused = progress.next_index >= core.log.first_index
-    elif entries[0].index == progress.next_index >= core.log.first_index and progress.state is not SNAPSHOT:
+    elif (
+        max(entries[0].index - entries[0].merged, core.log.first_index) <= progress.next_index <= entries[0].index and progress.state is not SNAPSHOT
+    ):
         check(entries[-1].term == core.log.term(entries[-1].index), f"entry {entries[-1]!r} was read, but the log holds another term there")
         send_append(core, progress, _within(entries, core.limits.max_message_bytes))
     send_appends(core, progress)

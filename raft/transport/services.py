@@ -238,7 +238,7 @@ async def _group(request: Any, context: Any) -> GroupId:
 
 async def _check_entries(request: Any, entries: list[Entry], context: Any) -> None:
     for position, entry in enumerate(entries):
-        sound = entry.index == request.previous_index + 1 + position and entry.kind <= max(EntryKind) and entry.term <= request.term
+        sound = entry.index == request.previous_index + 1 + position and entry.kind < EntryKind.RANGE and entry.term <= request.term
         if not sound or crc32c(entry.payload()) != entry.payload_crc:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT, f"entry {entry.index} is out of order, of an unknown kind, or does not match its checksum"

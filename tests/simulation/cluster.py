@@ -21,7 +21,7 @@ from tests.simulation.calls import Calls
 from tests.simulation.cleaning.workload import CLEANING, KeyValues
 from tests.simulation.coordinating import COORDINATORS, Coordinating
 from tests.simulation.faults import Faults
-from tests.simulation.invariants import Broken, Fact, Invariants, entries_of, is_same
+from tests.simulation.invariants import Broken, Fact, Invariants, check_range, entries_of, is_same
 from tests.simulation.node import SimNode
 from tests.simulation.scheduler import SECOND_US, Scheduler
 from tests.simulation.whole.cluster import WHOLE, WholeCluster
@@ -267,7 +267,9 @@ class Scrub:
             if info.state_bytes:
                 read_start_state(file, path, self._key)
             entries, _ = read_entries(SegmentReader(file, path, self._key), BLOCK_BYTES, info.end_position, info.first_index, 1 << 62, 1 << 40)
-            if [entry.index for entry in entries] != list(range(info.first_index, info.last_index + 1)):
+            if [index for entry in entries for index in range(entry.index - entry.merged, entry.index + 1)] != list(
+                range(info.first_index, info.last_index + 1)
+            ):
                 raise DamageError(f"{path}: entries are missing")
 
 
@@ -316,6 +318,10 @@ def check_at_rest(cluster: Cluster) -> None:
 
 def check_log(group: Any, known: list[Fact], compacted: bool) -> None:
     """Log matching (Raft 5.3) over a whole log."""
-    for index, entry in enumerate(entries_of(group), group.log.first_index):
-        if entry.index != index or not is_same((entry.term, crc32c(entry.payload()), entry.base_offset), known[index - 1], compacted):
+    index = group.log.first_index
+    for entry in entries_of(group):
+        if entry.merged and compacted and entry.index - entry.merged <= index <= entry.index:
+            check_range(group, entry, known)
+        elif entry.index != index or not is_same((entry.term, crc32c(entry.payload()), entry.base_offset), known[index - 1], compacted):
             raise Broken(f"LogMatching: {group.name} holds {entry!r} at index {index}, committed was {known[index - 1]}")
+        index = entry.index + 1

@@ -412,6 +412,17 @@ class Faults:
         group = self.random.choice(list(self.cluster.topics))
         if followers := [node for node in self.cluster.live_nodes() if not node.groups[group].serving]:
             self._crash(self.random.choice(followers), down_us=5 * SECOND_US)
+            self.cluster.traps.append(self._crash_copying)
+
+    def _crash_copying(self, node: SimNode, group: Any) -> bool:
+        """A trap: a replica has received a range of emptied entries. It is killed before the range is in a segment, or its leader is."""
+        written = group.log.durable.segments.written_index
+        if not any(entry.merged and entry.index > written for entry in group.log.memory_entries):
+            return False
+        self.cluster.counts["crashes_while_copying"] += 1
+        victim = self.random.choice((node, node, self.cluster.leader_of(group.group_id) or node))
+        self._later(50, 8000, lambda: self._crash(victim, False, 400_000))
+        return not self.active or self.random.random() < 0.5
 
     # Coordinators
 

@@ -38,12 +38,20 @@ def entries_of(group: Any) -> Iterator[Entry]:
         if not entries:
             raise Broken(f"LogMatching: {group.name} index {index} cannot be read")
         yield from entries
-        index += len(entries)
+        index = entries[-1].index + 1
 
 
 def is_same(found: Fact, known: Fact, compacted: bool) -> bool:
     """Compaction changes payloads; `tests.simulation.cleaning.ledger` checks those."""
     return found[::2] == known[::2] if compacted else found == known
+
+
+def check_range(group: Any, entry: Entry, known: list[Fact]) -> None:
+    """A range stands for committed entries of its term, and has their offsets."""
+    facts = known[entry.index - entry.merged - 1 : entry.index]
+    ends_right = entry.index >= len(known) or known[entry.index][2] == entry.base_offset + entry.record_count
+    if len(facts) != entry.merged + 1 or {fact[0] for fact in facts} != {entry.term} or facts[0][2] != entry.base_offset or not ends_right:
+        raise Broken(f"LogMatching: {group.name} holds {entry!r}, committed were {facts}")
 
 
 class Invariant:
@@ -170,6 +178,7 @@ class CommittedNeverChanges(Invariant):
                 continue
             for entry in entries:
                 if entry.index > commit:
+                    index = commit + 1  # it may be inside a range
                     break
                 self._check(node, group, entry, known)
                 index = entry.index + 1
@@ -180,7 +189,10 @@ class CommittedNeverChanges(Invariant):
 
     def _check(self, node: SimNode, group: Any, entry: Entry, known: list[Fact]) -> None:
         fact = (entry.term, entry.payload_crc, entry.base_offset)
-        if entry.index <= len(known):
+        if entry.merged:
+            check_range(group, entry, known)
+            self.cluster.counts["ranges_received"] += 1
+        elif entry.index <= len(known):
             if known[entry.index - 1] != fact:
                 if not is_same(fact, known[entry.index - 1], self.cluster.is_compacted(group.group_id)):
                     self.fail(group, f"index {entry.index} was committed as {known[entry.index - 1]}, node {node.id} has {fact}")
@@ -357,6 +369,7 @@ class CommittedIsFlushedOnQuorum(Invariant):
         if group_log.first_index > applied + 1 and group_log.group_id != META_GROUP and not group_log.quarantined:
             raise Broken(f"StateSurvives: node {node.id} {group_log.topic} begins at {group_log.first_index}, its state is at {applied}")
         for entry in group_log.memory_entries:
+            self.cluster.counts["ranges_recovered"] += entry.merged > 0
             if crc32c(entry.payload()) != entry.payload_crc:
                 raise Broken(f"RecoveredWhole: node {node.id} {group_log.topic} recovered {entry!r} with another payload")
         if dead is None or group_log.quarantined:

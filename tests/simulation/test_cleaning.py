@@ -16,7 +16,16 @@ from tests.simulation.mutants import hunt
 from tests.simulation.run import run_caught
 
 SEEDS = int(os.environ.get("CHRONIK_SIM_CLEANING_SEEDS", "4"))
-EFFECTS = ("aborted", "agreements", "compacted_entries_received", "compactions", "records_expired", "start_installed", "tombstones_removed")
+EFFECTS = (
+    "aborted",
+    "agreements",
+    "compacted_entries_received",
+    "compactions",
+    "ranges_received",
+    "records_expired",
+    "start_installed",
+    "tombstones_removed",
+)
 
 
 @pytest.mark.timeout(900)

@@ -38,12 +38,14 @@ class Scope(NamedTuple):
     urgency: float
 
 
-def scope_of(segments: Sequence[Segment], stable_offset: int, cleaned_offset: int, config: TopicConfig, now_ms: int) -> Scope | None:
+def scope_of(
+    segments: Sequence[Segment], stable_offset: int, cleaned_offset: int, config: TopicConfig, now_ms: int, outdated: bool = False
+) -> Scope | None:
     """Return what to compact now, None if nothing.
 
     `segments`: all sealed ones. `stable_offset`: the last stable offset. `cleaned_offset`: where the last pass ended. It counts only inside the first
     segment with new records: if that one was not compacted as a whole, all of its keys must be read again. Segments without records, which begin with
-    each change of the leader in an idle partition, are no reason to compact.
+    each change of the leader in an idle partition, are no reason to compact. `outdated`: the compacted segments must be written again anyway.
     """
     count = dirty = clean = 0
     start_offset, oldest_ms = -1, now_ms
@@ -65,10 +67,11 @@ def scope_of(segments: Sequence[Segment], stable_offset: int, cleaned_offset: in
             clean += segment.size_bytes
         count += 1
     if start_offset < 0 or not dirty:
-        return None
+        starts = [segment.first_offset for segment in segments[:count] if segment.first_offset < segment.end_offset] if outdated else []
+        return Scope(count, starts[-1], 0.0) if starts else None
     share = dirty / (dirty + clean)
     overdue = now_ms - oldest_ms > config.max_compaction_lag_ms
-    if share <= config.min_cleanable_ratio and not overdue:
+    if share <= config.min_cleanable_ratio and not overdue and not outdated:
         return None
     return Scope(count, start_offset, share + overdue)
 

@@ -32,11 +32,13 @@ class Chores:
         self.retention = Retention(2 * TURN_MS, node.wall_time_ms)
         self.agreement = Agreement(node.driver, self, self, holders)  # type: ignore[arg-type]
         self.cleaning = Cleaning(self._fast, node.wall_time_ms, settings, self.agreement.removable, holders)
+        self._ranges_from_us = node.id * 1_000_000 * (node.cluster.seed % 3)  # as in an upgrade: gap frames first, and not all nodes at once
         node.disk.writing_reads = {Step: "compaction"}
         self._clock.call_later(TURN_MS, self._turn)
 
     def _turn(self) -> None:
         partitions = self._node.partitions
+        self._node.store.access.ranges = self._node.cluster.scheduler.now_us >= self._ranges_from_us
         self.retention.run(self._clock.now_ms(), partitions)
         self.cleaning.run(self._fast.now_ms(), partitions)
         self.agreement.run(self._fast.now_ms(), partitions)

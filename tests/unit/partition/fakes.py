@@ -127,7 +127,7 @@ class FakeLog:
         index = self._holder(offset)
         return index if index is not None and index >= self.memory_from else None
 
-    def read_job(self, low: int, max_bytes: int) -> FakeReadJob:
+    def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> FakeReadJob:
         return FakeReadJob(self._bounded(low, max_bytes))
 
     def read_job_at_offset(self, offset: int, max_bytes: int) -> FakeReadJob:

@@ -1,0 +1,85 @@
+"""Switches this node from gap frames to ranges (docs/adr/0067), once all brokers know them and one has a long compacted log."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from broker.errors import KafkaError
+from broker.io.tasks import Tasks
+from broker.metadata.controller import INTERNAL_TIMEOUT_MS, Controller
+from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RANGES
+from broker.metadata.operations import UseRanges
+from broker.partition.partition import Partition
+from raft.api import Disk
+from wal.directory import mark_for_ranges
+from wal.entry import Entry
+from wal.store import WalStore
+
+log = logging.getLogger("chronik_cluster")
+
+ENTRIES_MIN = 10_000
+"""A shorter log is copied in seconds without ranges. That is no reason to close the way back to the previous release."""
+RETRY_MS = 10_000
+
+
+@dataclass(slots=True)
+class _Marking:
+    """A job for a disk thread."""
+
+    store: WalStore
+    entries: list[Entry]
+
+    def run(self) -> None:
+        mark_for_ranges(self.store.fs, self.store.directory)
+
+
+class RangeSwitch:
+    """One per node. `_seen`: completed compactions and logs with gap frames when the logs were last looked at."""
+
+    __slots__ = ("_busy", "_controller", "_disk", "_image", "_next_ms", "_seen", "_store", "_tasks", "_wanted")
+
+    def __init__(self, store: WalStore, disk: Disk, controller: Controller, image: Callable[[], MetadataImage], tasks: Tasks) -> None:
+        self._store = store
+        self._disk = disk
+        self._controller = controller
+        self._image = image
+        self._tasks = tasks
+        self._busy = self._wanted = False
+        self._next_ms = 0
+        self._seen = 0, 0
+
+    def run(self, now_ms: int, partitions: Iterable[Partition], passes: int) -> None:
+        """`passes`: compactions that this node has completed."""
+        access, image = self._store.access, self._image()
+        if access.ranges or self._busy or now_ms < self._next_ms:
+            return
+        if image.feature_level >= RANGES:
+            self._busy, self._next_ms = True, now_ms + RETRY_MS
+            self._disk.submit_read(_Marking(self._store, []), self._marked)
+            return
+        if self._seen != (seen := (passes, len(access.with_gaps))):
+            self._seen = seen
+            logs = [partition.group.log for partition in partitions if partition.config.compacted and not partition.observed]
+            self._wanted = any(one.last_index - one.first_index >= ENTRIES_MIN for one in logs)
+        if self._wanted and all(broker.feature_level >= RANGES for broker in image.brokers.values()):
+            self._busy, self._next_ms = True, now_ms + RETRY_MS
+            self._tasks.spawn(self._raise_level())
+
+    async def _raise_level(self) -> None:
+        try:
+            await self._controller.submit(UseRanges(), INTERNAL_TIMEOUT_MS)
+            log.info("compacted logs are stored and replicated with ranges from now on; nodes of older versions can no longer join")
+            self._next_ms = 0
+        except KafkaError as error:
+            log.debug("ranges are not allowed yet: %s", error)
+        finally:
+            self._busy = False
+
+    def _marked(self, error: BaseException | None) -> None:
+        self._busy = False
+        self._store.access.ranges = error is None
+        if error is not None:
+            log.warning("the format file of the data directory cannot be updated, so compaction writes no ranges yet; retrying: %s", error)
