@@ -166,7 +166,7 @@ def test_client_certificates_and_new_certificates_without_a_restart(tmp_path: Pa
             pass
         assert b"set kafka_tls.live_ca_file" in live.value.response.body
         assert certificate_of(node, authority, client) == "before"
-        with pytest.raises(OSError, match=r"certificate required|reset|EOF|no answer"):
+        with pytest.raises(OSError, match=r"certificate required|reset|Broken pipe|EOF|no answer"):
             certificate_of(node, authority)
         stranger = make_certificate(make_authority(tmp_path / "other"), "stranger")
         with pytest.raises(OSError, match=r"unknown ca|decrypt error|reset|EOF|no answer"):

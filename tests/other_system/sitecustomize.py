@@ -32,6 +32,7 @@ for module, pattern in LINUX_ONLY.items():
         delattr(module, name)
         if name in getattr(module, "__all__", ()):
             module.__all__.remove(name)
+os.process_cpu_count = os.cpu_count  # as Python defines it without sched_getaffinity
 os.confstr_names.pop("CS_GNU_LIBC_VERSION", None)
 
 
