@@ -169,7 +169,7 @@ def test_client_certificates_and_new_certificates_without_a_restart(tmp_path: Pa
         with pytest.raises(OSError, match=r"certificate required|reset|Broken pipe|EOF|no answer"):
             certificate_of(node, authority)
         stranger = make_certificate(make_authority(tmp_path / "other"), "stranger")
-        with pytest.raises(OSError, match=r"unknown ca|decrypt error|reset|EOF|no answer"):
+        with pytest.raises(OSError, match=r"unknown ca|decrypt error|reset|Broken pipe|EOF|no answer"):
             certificate_of(node, authority, stranger)
         after = make_certificate(authority, "after")
         own[0].write_bytes(after[0].read_bytes())  # its key follows later
