@@ -72,6 +72,8 @@ class Faults:
             kinds |= {self.flip_bits: 4, self.damage_after_recovery: 3, self.damage_replacement: 3}
         if cluster.configs:
             kinds |= {self.follower_away: 5, self.cancelled_move: 0 if cluster.victim else 5}
+            if not only:
+                cluster.traps.append(self._crash_copying)
         if cluster.workload.coordinators:
             kinds |= {
                 self.crash_coordinator: 3,
@@ -412,17 +414,15 @@ class Faults:
         group = self.random.choice(list(self.cluster.topics))
         if followers := [node for node in self.cluster.live_nodes() if not node.groups[group].serving]:
             self._crash(self.random.choice(followers), down_us=5 * SECOND_US)
-            self.cluster.traps.append(self._crash_copying)
 
     def _crash_copying(self, node: SimNode, group: Any) -> bool:
         """A trap: a replica has received a range of emptied entries. It is killed before the range is in a segment, or its leader is."""
-        written = group.log.durable.segments.written_index
-        if not any(entry.merged and entry.index > written for entry in group.log.memory_entries):
-            return False
-        self.cluster.counts["crashes_while_copying"] += 1
-        victim = self.random.choice((node, node, self.cluster.leader_of(group.group_id) or node))
-        self._later(50, 8000, lambda: self._crash(victim, False, 400_000))
-        return not self.active or self.random.random() < 0.5
+        entries, written = group.log.memory_entries, group.log.durable.segments.written_index
+        if self.active and any(entry.merged and entry.index > written for entry in entries[-4:]) and self.random.random() < 0.3:
+            self.cluster.counts["crashes_while_copying"] += 1
+            victim = self.random.choice((node, node, self.cluster.leader_of(group.group_id) or node))
+            self._later(50, 8000, lambda: self._crash(victim, False, 400_000))
+        return not self.active
 
     # Coordinators
 
