@@ -155,7 +155,7 @@ class Life:
         self.replicas[at].clean()
 
     def expire(self) -> None:
-        Retention(1, lambda: self.wall_ms).run(0, {GROUP: self.replicas[0].partition})
+        Retention(0, lambda: self.wall_ms).run(0, {GROUP: self.replicas[0].partition})
         expected = self._expected_start()
         self._propose()
         assert self.replicas[0].partition.log_start_offset == expected
