@@ -10,7 +10,7 @@ import errno
 import struct
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from crc32c import crc32c
 
@@ -374,8 +374,8 @@ class SegmentReader:
     def _as_range(self, start: int, first: Header, at: int, last: Header, payload: memoryview) -> tuple[int, Header, memoryview]:
         index = self.indexes(at, last, payload)[1]
         made = range_entry(first.term, first.index, index, first.base_offset, last.base_offset + last.record_count)
-        header = replace(first, length=at + last.length - start, payload_crc=made.payload_crc, index=index, record_count=made.record_count)
-        header.kind, header.flags = FrameKind.ENTRY, RANGE
+        place = first.generation, first.topic_id, first.partition, made.term, index, made.base_offset, made.record_count
+        header = Header(at + last.length - start, made.payload_crc, int(FrameKind.ENTRY), RANGE, *place)
         return start, header, memoryview(made.payload())
 
     def indexes(self, position: int, header: Header, payload: memoryview) -> tuple[int, int]:
