@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from cli.exits import Exit, StartError
 from cli.progress import progress_bar
 from cli.sizes import size_text
+from cli.terminal import ONE_LINE, shown
 
 if TYPE_CHECKING:
     from wal.contents import FrameInfo
@@ -103,7 +104,7 @@ def _print_entry(info: FrameInfo, output_format: str, records: bool) -> None:
 
 
 def _line(row: Mapping[str, Any]) -> str:
-    return "  ".join(f"{name}={_cell(value)}" for name, value in row.items())
+    return shown("  ".join(f"{name}={_cell(value)}" for name, value in row.items()), sys.stdout, ONE_LINE)
 
 
 def _cell(value: Any) -> str:
@@ -127,7 +128,7 @@ def verify(path: Path, output_format: str) -> int:
     else:
         for problem in report.problems:
             kind = "torn tail, not acknowledged" if problem.torn_tail else "DAMAGE"
-            print(f"{problem.file}, position {problem.position}: {kind}: {problem.reason}")
+            print(shown(f"{problem.file}, position {problem.position}: {kind}: {problem.reason}", sys.stdout))
         print(f"{report.files} files, {report.frames} frames, {size_text(report.bytes)}: {'damaged' if damaged else 'no damage'}")
         if damaged:
             print("The node restores a damaged replica from its peers; do not delete files by hand.")
@@ -146,7 +147,7 @@ def stats(path: Path, output_format: str) -> int:
         print(json.dumps(row, separators=(",", ":")))
     else:
         for line in _tree(row, ""):
-            print(line)
+            print(shown(line, sys.stdout))
     return Exit.OK
 
 

@@ -16,6 +16,7 @@ from typing import TextIO
 
 from broker.io.log_levels import CLUSTER, RAFT, SERVER, TARGETS, TRACE, parse_levels, set_levels
 from broker.io.recent_log import RecentLog
+from cli.terminal import JSON, LINES, ONE_LINE
 
 __all__ = ["CLUSTER", "RAFT", "SERVER", "TARGETS", "TRACE", "configure", "logger", "parse_levels"]
 
@@ -23,7 +24,6 @@ _NAMES = {TRACE: "TRACE", logging.DEBUG: "DEBUG", logging.INFO: "INFO", logging.
 _PRIORITIES = {TRACE: 7, logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 _LIBRARY_LEVEL = logging.WARNING
 _CHARACTERS_MAX = 4_000
-_ESCAPES = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))} | {0x0A: "\\n", 0x0D: "\\r", 0x2028: "\\u2028", 0x2029: "\\u2029"}
 
 
 def _message(record: logging.LogRecord) -> str:
@@ -42,13 +42,13 @@ class _Formatter(logging.Formatter):
         self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
-        message = _message(record).translate(_ESCAPES)
+        message = _message(record).translate(ONE_LINE)
         line = f"[{_NAMES.get(record.levelno, 'INFO')}] {self._worker}{message}"
         if self._journal:  # journald adds the time
             line = f"<{_PRIORITIES.get(record.levelno, 6)}>{line}"
         elif self._timestamps:
             line = f"{_utc(record)} {line}"
-        return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
+        return f"{line}\n{self.formatException(record.exc_info).translate(LINES)}" if record.exc_info else line
 
 
 class _JsonFormatter(logging.Formatter):
@@ -65,7 +65,7 @@ class _JsonFormatter(logging.Formatter):
             content["worker"] = self._worker
         if record.exc_info:
             content["exception"] = self.formatException(record.exc_info)
-        return json.dumps(content, ensure_ascii=False)
+        return json.dumps(content, ensure_ascii=False).translate(JSON)
 
 
 def _utc(record: logging.LogRecord) -> str:

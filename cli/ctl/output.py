@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from cli.ctl.exits import Exit
+from cli.terminal import ONE_LINE, shown
 
 FORMATS = ("text", "json", "yaml")
 
@@ -54,7 +56,7 @@ def cell(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, list | tuple):
         return ",".join(map(cell, value)) or "-"
-    return "-" if value in (None, "") else str(value)
+    return "-" if value in (None, "") else shown(str(value), sys.stdout, ONE_LINE)
 
 
 _PLAIN = re.compile(r"[A-Za-z_/][A-Za-z0-9_./@-]*( [A-Za-z0-9_./@-]+)*")

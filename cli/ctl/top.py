@@ -17,6 +17,7 @@ from cli.ctl.output import render, table
 from cli.ctl.quantiles import percentiles
 from cli.ctl.times import duration
 from cli.sizes import size_text
+from cli.terminal import ONE_LINE
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin, Look
@@ -82,7 +83,7 @@ def top(
 def _draw(lines: Sequence[str]) -> None:
     """Replace the contents of the terminal, without flicker."""
     width, height = shutil.get_terminal_size()
-    shown = [line[:width] for line in lines[: height - 1]]
+    shown = [line.translate(ONE_LINE)[:width] for line in lines[: height - 1]]
     sys.stdout.write("\x1b[H" + "".join(f"{line}\x1b[K\n" for line in shown) + "\x1b[J")
     sys.stdout.flush()
 
