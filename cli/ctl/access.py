@@ -6,12 +6,17 @@ import getpass
 import os
 import ssl
 import sys
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
 from broker.security.credentials import MECHANISMS
-from cli.ctl.exits import usage
+from cli.ctl.exits import reading, usage
 from cli.kafka.login import Access, Login
+from cli.values.lines import read_lines
+from cli.values.path import read_path
+from cli.values.secret import read_secret
+from cli.values.text import bare
 from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"
@@ -24,21 +29,33 @@ def access_of(
     """From the flags of a command. Asks for the password if it is not in the environment."""
     login = None
     if user:
+        sasl_mechanism = bare(sasl_mechanism or "").upper().replace("_", "-")
         if sasl_mechanism not in MECHANISMS:
             raise usage(f"--sasl-mechanism is '{sasl_mechanism}', but must be one of {', '.join(MECHANISMS)}")
-        login = Login(user, os.environ.get(PASSWORD) or ask_password(f"Password of {user}: "), sasl_mechanism)
+        user, password = user.rstrip("\r\n"), os.environ.get(PASSWORD, "")
+        with suppress(ValueError):  # other tools can set a password with control characters
+            password = read_secret(password)
+        login = Login(user, password or ask_password(f"Password of {user}: "), sasl_mechanism)
     if tls_cert and not tls_ca:
         raise usage("--tls-cert needs --tls-ca: the certificates that the brokers must have")
     return Access(login, _tls(tls_ca, tls_cert) if tls_ca else None)
 
 
 def _tls(authorities: str, certificate: str | None) -> ssl.SSLContext:
+    with reading("--tls-ca"):
+        ca_file = "" if bare(authorities) == SYSTEM else str(read_path(authorities))
+    with reading("--tls-cert"):
+        cert_file = str(read_path(certificate)) if certificate else ""
     try:
-        context = tls_context(ca_file=None if authorities == SYSTEM else authorities)
-        if certificate:
-            context.load_cert_chain(certificate)
-    except (ssl.SSLError, OSError) as error:
-        raise usage(f"--tls-ca {authorities}{f', --tls-cert {certificate}' if certificate else ''}: {error.strerror or error}") from error
+        context = tls_context(ca_file=ca_file or None)
+        if cert_file:
+            context.load_cert_chain(cert_file)
+    except OSError as error:
+        from broker.config import TlsConfig
+        from broker.io.pem import find_mistake
+
+        why = find_mistake(TlsConfig(cert_file=cert_file, ca_file=ca_file)) or error.strerror or error
+        raise usage(f"--tls-ca {authorities}{f', --tls-cert {certificate}' if certificate else ''}: {why}") from error
     return context
 
 
@@ -55,7 +72,11 @@ def ask_password(question: str) -> str:
 def new_password(user: str) -> str:
     """From a prompt, twice; without a terminal the first line of the standard input."""
     if not sys.stdin.isatty():
-        password = sys.stdin.readline().rstrip("\r\n")
+        with reading("the password"):
+            try:
+                password = read_secret(next(read_lines(sys.stdin.buffer), [b""])[0].decode())
+            except UnicodeDecodeError:
+                raise ValueError("is not Unicode text; save it as UTF-8") from None
     else:
         password = getpass.getpass(f"New password of {user}: ")
         if password and getpass.getpass("Again: ") != password:

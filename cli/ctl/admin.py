@@ -11,7 +11,10 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
 from admin_api import local_token
-from cli.ctl.exits import CommandError, Exit, usage
+from cli.ctl.contexts import addresses_of
+from cli.ctl.exits import CommandError, Exit, reading, usage
+from cli.values.address import Address
+from cli.values.secret import read_token
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""
@@ -44,11 +47,12 @@ class Admin:
     """`addresses`: host:port,host:port. `token`: needed for changes, unless the local token of the node can be read."""
 
     def __init__(self, addresses: str, timeout_s: float, token: str | None = None) -> None:
-        self._nodes = [_parse(item.strip()) for item in addresses.split(",") if item.strip()]
-        if not self._nodes:
-            raise usage("--admin: no address is given; write host:port")
+        self._nodes = [(one.host, one.port) for one in addresses_of(addresses, "admin")]
         self._timeout_s = timeout_s
-        self._token = token
+        with reading("the token"):
+            self._token = token and read_token(token)
+        if self._token and max(self._token) > "\xff":
+            raise usage("the token has a character that HTTP cannot carry, such as a typographic quote; copy it again")
 
     def for_node(self, member: Mapping[str, Any]) -> Admin:
         """A client that asks only one node. `member`: its element of /admin/cluster/members."""
@@ -69,7 +73,7 @@ class Admin:
         return self.for_node(self._members(node_id)[0])
 
     def _only(self, host: str, port: int) -> Admin:
-        return Admin(f"{host}:{port}", self._timeout_s, self._token)
+        return Admin(f"{Address(host.strip('[]'), 0)}:{port}", self._timeout_s, self._token)
 
     def _members(self, node_id: int | None) -> list[Mapping[str, Any]]:
         """All members of the cluster, or the one with this id."""
@@ -180,13 +184,6 @@ def _node_id(admin: Admin) -> int | None:
     except CommandError:
         return None
     return found
-
-
-def _parse(text: str) -> tuple[str, int]:
-    host, colon, port = text.removeprefix("http://").rstrip("/").rpartition(":")
-    if not colon or not host or not port.isdigit() or int(port) > 65_535:
-        raise usage(f"--admin: '{text}' is not host:port")
-    return host.strip("[]"), int(port)
 
 
 def _checked(reply: Reply) -> Any:

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from cli.ctl.contexts import with_context
+from cli.ctl.contexts import addresses_of, with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
 from cli.output import discard_output
+from cli.terminal import escapes_of, shown
+from cli.values.text import bare
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
@@ -28,7 +30,26 @@ LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
 LOCAL_ADMIN = "127.0.0.1:8080,127.0.0.1:8090,127.0.0.1:8100"
 TIMEOUT_S = 10.0
 CHANGE_TIMEOUT_S = 60.0
+TIMEOUT_S_MAX = 2_000_000.0
+"""Requests carry their timeout as 31 bits of milliseconds."""
 WATCH_S = 2.0
+
+
+def _seconds(text: str | float) -> float:
+    """The value of --timeout: seconds, or a duration with a unit."""
+    try:
+        seconds = float(text)
+    except ValueError:
+        from cli.values.duration import read_duration_ms
+
+        try:
+            seconds = read_duration_ms(str(text), 1000) / 1000
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+    if not seconds >= 0.1:
+        raise typer.BadParameter("must be at least 0.1 seconds")
+    return min(seconds, TIMEOUT_S_MAX)
+
 
 ServersFlag = Annotated[
     str | None,
@@ -70,7 +91,9 @@ TlsCertFlag = Annotated[
 ContextFlag = Annotated[str | None, typer.Option("--context", envvar="CHRONIKCTL_CONTEXT", help="Use the addresses and the login of this context.")]
 WatchFlag = Annotated[bool, typer.Option("--watch", "-w", help="Repeat every two seconds until Ctrl-C.")]
 FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, json or yaml.")]
-TimeoutFlag = Annotated[float, typer.Option("--timeout", help="Seconds to wait for responses, including retries.", min=0.1)]
+TimeoutFlag = Annotated[
+    float, typer.Option("--timeout", help="Seconds to wait for responses, including retries.", parser=_seconds, metavar="SECONDS")
+]
 
 
 class Session:
@@ -98,12 +121,14 @@ class Session:
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
         from cli.ctl.access import access_of
-        from cli.kafka.client import Client, parse_servers
+        from cli.kafka.client import Client
 
-        try:
-            return Client(parse_servers(self._servers), self.timeout_s, access=access_of(**self._access))
-        except ValueError as error:
-            raise usage(f"--bootstrap-server: {error}") from error
+        servers = addresses_of(self._servers, "servers")
+        if any(one.tls for one in servers) and not self._access.get("tls_ca"):
+            raise usage("--bootstrap-server asks for TLS; add --tls-ca with a file of trusted certificates, or --tls-ca system")
+        if any(one.scheme.startswith("sasl_") for one in servers) and not self._access.get("user"):
+            raise usage("--bootstrap-server asks for a login; add --user")
+        return Client([(one.host, one.port) for one in servers], self.timeout_s, access=access_of(**self._access))
 
     def access(self) -> Access:
         """Login and TLS for Kafka connections. May ask for a password."""
@@ -127,7 +152,7 @@ class Session:
             return
         if not sys.stdin.isatty():
             raise usage("this needs a confirmation; repeat it with --yes")
-        if not typer.confirm(question, err=True):
+        if not typer.confirm(shown(question, sys.stderr), err=True):
             raise CommandError(Exit.FAILED, "nothing was changed")
 
 
@@ -183,6 +208,7 @@ def command(
 
         def run(**values: Any) -> None:
             flags = {parameter.name: values.pop(parameter.name) for parameter in common}
+            flags["output_format"] = bare(flags["output_format"]).lower()
             watch = flags.pop("watch", False)
 
             def once() -> int:
@@ -220,7 +246,7 @@ def execute(function: Callable[[], Answer | None], output_format: str) -> int:
         answer = function()
         if answer is None:
             return Exit.OK
-        sys.stdout.write(render(answer, output_format))
+        sys.stdout.write(shown(render(answer, output_format), sys.stdout, escapes_of(output_format)))
         sys.stdout.flush()
         return answer.code
     except BrokenPipeError:
@@ -230,7 +256,7 @@ def execute(function: Callable[[], Answer | None], output_format: str) -> int:
         known = explain(error)
         if known is None:
             raise
-        print(f"error: {known}", file=sys.stderr)
+        print(shown(f"error: {known}", sys.stderr), file=sys.stderr)
         return known.code
 
 

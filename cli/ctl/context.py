@@ -8,8 +8,11 @@ from typing import Annotated
 import typer
 
 from cli.ctl.command import LOCAL, Answer, Session, command, usage
-from cli.ctl.contexts import FIELDS, Contexts
+from cli.ctl.contexts import FIELDS, Contexts, addresses_of
+from cli.ctl.exits import reading
 from cli.ctl.output import table
+from cli.values.path import read_path
+from cli.values.secret import read_token
 
 COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
 
@@ -34,7 +37,13 @@ def set_context(
     An empty value removes what was stored.
     """
     contexts = Contexts()
-    files = [os.path.abspath(file) if file and file != "system" else file for file in (tls_ca, tls_cert)]
+    for key, text in (("servers", servers), ("admin", admin)):
+        if text:
+            addresses_of(text, key)
+    with reading("--token"):
+        token = token and read_token(token)
+    with reading("--tls-ca or --tls-cert"):
+        files = [os.path.abspath(read_path(file)) if file and file != "system" else file for file in (tls_ca, tls_cert)]
     given = dict(zip(FIELDS, (servers, admin, token, user, sasl_mechanism, *files), strict=True))
     merged = contexts.named.get(name, {}) | {key: value for key, value in given.items() if value is not None}
     if not merged.get("servers") and not merged.get("admin"):

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from cli.ctl.exits import CommandError, Exit, usage
+from cli.ctl.exits import CommandError, Exit, reading, usage
+from cli.values.address import Address, read_addresses, split_list
+from cli.values.path import read_path
+from cli.values.text import bare, quoted, read_text_file
 
 FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert")
 """Names of the common flags that a context can hold."""
@@ -20,13 +25,22 @@ class Contexts:
 
     def __init__(self) -> None:
         folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-        self.path = Path(os.environ.get("CHRONIKCTL_CONFIG") or f"{folder}/chronik/contexts.json")
+        named = bare(os.environ.get("CHRONIKCTL_CONFIG", ""))
+        with reading("file of contexts"):
+            self.path = read_path(named) if named else Path(f"{folder}/chronik/contexts.json")
+            text = read_text_file(self.path) if os.path.exists(self.path) else ""
         try:
-            stored = json.loads((self.path.read_text() if os.path.exists(self.path) else "") or "{}")
+            stored = json.loads(text.strip() or "{}")
             self.current: str | None = stored.get("current")
-            self.named = {name: {key: str(value) for key, value in one.items()} for name, one in stored.get("contexts", {}).items()}
+            self.named = {
+                name: {key: str(value) for key, value in one.items() if value is not None} for name, one in stored.get("contexts", {}).items()
+            }
         except (ValueError, AttributeError) as error:
             raise usage(f"{self.path} is not a file of contexts: {error}; correct or delete it") from error
+        if not isinstance(self.current, str | None):
+            raise usage(f'{self.path}: "current" must be the name of a context')
+        for key in sorted((stored.keys() - {"current", "contexts"}) | {key for one in self.named.values() for key in one if key not in FIELDS}):
+            print(f"warning: {self.path}: the field {quoted(key)} is not known, and has no effect", file=sys.stderr)
 
     def get(self, name: str) -> dict[str, str]:
         if name not in self.named:
@@ -54,10 +68,17 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
     name = name or contexts.current
     if name is None:
         return given
-    stored = contexts.get(name)
+    stored = contexts.get(name if name in contexts.named else bare(name))
     for key, flag in ADDRESS_FLAGS.items():
-        if key in given and key in stored and not _addresses(given[key]) <= _addresses(stored[key]):
+        if key in given and key in stored and not _places(given[key], key) <= _places(stored[key], key):
             raise usage(f"{flag} {given[key]} is not an address of context {name}; give only one of the two, and check the variables CHRONIKCTL_*")
+    if (
+        "servers" in given
+        and not (stored | given).get("tls_ca")
+        and "servers" in stored
+        and any(one.tls for one in addresses_of(stored["servers"], "servers"))
+    ):
+        raise usage(f"context {name} asks for TLS; add --tls-ca")
     found = {key: value for key, value in stored.items() if key in flags and key in FIELDS} | given
     needed = "servers" if "servers" in flags else "admin"
     if needed not in found:  # the default would be another cluster
@@ -65,5 +86,15 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _addresses(text: str) -> set[str]:
-    return {address.strip() for address in text.split(",")}
+def addresses_of(text: str, key: str) -> list[Address]:
+    """The addresses of one of the ADDRESS_FLAGS. In "::1:9092" the last number is the port. Raises CommandError."""
+    items = [re.sub(r"^([0-9a-fA-F:.]*:[0-9a-fA-F:.]*:[0-9a-fA-F.]*(?:%\w+)?):([0-9]{4,5})$", r"[\1]:\2", item) for item in split_list(text)]
+    with reading(ADDRESS_FLAGS[key]):
+        found = read_addresses(",".join(items), 9092 if key == "servers" else 8080, "localhost")
+        if key == "admin" and any(one.scheme not in ("", "http") for one in found):
+            raise ValueError("kraft-ctl speaks plain HTTP to the admin port; write host:port or http://host:port")
+    return found
+
+
+def _places(text: str, key: str) -> set[tuple[str, int]]:
+    return {(one.host.lower(), one.port) for one in addresses_of(text, key)}

@@ -6,16 +6,21 @@ import json
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from contextlib import nullcontext
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from cli.ctl import complete
 from cli.ctl.command import Answer, Session, command, pairs, usage
+from cli.ctl.exits import reading
 from cli.ctl.output import counted, yaml_lines
+from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
+    from cli.ctl.records import Line, LineParser
     from cli.kafka.consumer import Found, Reader
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False, autocompletion=complete.topics)]
@@ -38,6 +43,8 @@ def produce(
     partition: Annotated[int | None, typer.Option("--partition", help="Write to this partition. Default: by key, as Java clients do.", min=0)] = None,
     read_json: Annotated[bool, typer.Option("--json", help="Each line is a record as `consume --format json` prints it.")] = False,
     whole: Annotated[bool, typer.Option("--whole", help="Each file, or the whole standard input, is one record.")] = False,
+    by_key: Annotated[bool, typer.Option("--by-key", help="With --json: place records by key, not in the partition that they name.")] = False,
+    raw: Annotated[bool, typer.Option("--raw", help="Keep a CR at the end of a line, a byte order mark, and UTF-16.")] = False,
     compression: Annotated[str, typer.Option("--compression", help="none, gzip, snappy, lz4 or zstd.")] = "none",
 ) -> Answer:
     """Write one record for each line.
@@ -46,18 +53,26 @@ def produce(
     """
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
-    from cli.ctl.records import LineParser
+    from cli.ctl.records import LineParser, partition_for
     from cli.kafka.producer import Producer
 
-    parser = LineParser(0, key, pairs(header, "--header"), key_separator, read_json)
+    @cache
+    def warn(text: str) -> None:
+        print(f"warning: {text}", file=sys.stderr)
+
+    if key_separator is not None and (read_json or key is not None):
+        warn("--key-separator has no effect with --json" if read_json else "--key has no effect with --key-separator")
+    headers = [pair for item in header or () for pair in pairs([item], "--header").items()]  # a name may be repeated
+    parser = LineParser(0, key, headers, key_separator, read_json, warn)
+    keep = read_json and partition is None and not by_key
     written: dict[int, dict[str, int]] = {}
     total = 0
     with session.kafka() as client:
         producer = Producer(client, topic, partition, CODECS.index(compression))
         try:
-            for lines in _lines(files, whole):
-                parser.now_ms = time.time_ns() // 1_000_000
-                for one in producer.write([parser.parse(line) for line in lines]):
+            for lines in _lines(files, parser, whole, raw):
+                places_kept = [partition_for(line, producer.partitions, warn) for line in lines] if keep else ()
+                for one in producer.write([line.record for line in lines], places_kept):
                     total += one.records
                     row = written.setdefault(one.partition, {"partition": one.partition, "records": 0, "first_offset": one.first_offset})
                     row["records"] += one.records
@@ -69,17 +84,20 @@ def produce(
     return Answer({"topic": topic, "records": total, "partitions": list(written.values())}, [text if total else "nothing to write"])
 
 
-def _lines(files: Iterable[Path] | None, whole: bool) -> Iterator[list[bytes]]:
-    from cli.ctl.records import chunks
+def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
+    from cli.values.lines import read_lines
+    from cli.values.path import read_path
 
-    def read(file: BinaryIO) -> Iterator[list[bytes]]:
-        return iter([[file.read()]]) if whole else chunks(file)
-
-    if not files:
-        yield from read(sys.stdin.buffer)
-    for path in files or ():
-        with open(path, "rb") as file:
-            yield from read(file)
+    with reading("file of records"):
+        paths = [None if str(one) == "-" and not one.exists() else read_path(str(one)) for one in files or ()]
+    for named in filter(None, paths):
+        named.stat()  # a mistyped name is reported before anything is written
+    for path in paths or [None]:
+        parser.begin(str(path or ""))
+        with path.open("rb") if path else nullcontext(sys.stdin.buffer) as file, reading(str(path or "standard input")):
+            for lines in [[file.read()]] if whole else read_lines(file, raw):
+                parser.now_ms = time.time_ns() // 1_000_000
+                yield [found for line in lines if (found := parser.parse(line))]
 
 
 def consume(
@@ -102,7 +120,7 @@ def consume(
 
     if sum((from_beginning, from_offset is not None, from_time is not None, last is not None)) > 1:
         raise usage("choose one of --from-beginning, --from-offset, --from-time and --last")
-    fields = [name for name in show.split(",") if name]
+    fields = show.lower().replace(",", " ").split()
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:
         raise usage(f"--show does not know '{unknown[0]}'; its fields are {', '.join(FIELDS)}")
@@ -119,7 +137,7 @@ def consume(
             places = [(topic, number) for number in reader.first]
             offsets = {number: offset for (_, number), offset in offsets_from_time(client, places, parse_time(from_time, local_now())).items()}
         try:
-            _print(_records(reader, offsets, last, follow), session.output_format, fields, count)
+            _print(_records(reader, offsets, last, follow), session.output_format, fields, count, len(numbers))
         except KeyboardInterrupt:
             if not follow:
                 raise
@@ -135,19 +153,20 @@ def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: 
         yield from reader.read(reader.ends, follow)
 
 
-def _print(found: Iterator[list[Found]], output_format: str, fields: list[str], count: int | None) -> None:
+def _print(found: Iterator[list[Found]], output_format: str, fields: list[str], count: int | None, partitions: int) -> None:
     """Print records as they arrive: JSON as one line for each, YAML as items of one list."""
     from cli.ctl.records import to_json, to_line
 
-    out = sys.stdout.buffer
+    out, terminal = sys.stdout.buffer, sys.stdout.isatty()
     for records in found:
         records = records[:count]
         for number, record in records:
             if output_format == "text":
-                out.write(to_line(number, record, fields))
+                data = to_line(number, record, fields)
             else:
-                row: Any = to_json(number, record)
-                out.write((json.dumps(row, ensure_ascii=False) if output_format == "json" else "\n".join(yaml_lines([row]))).encode() + b"\n")
+                row: Any = to_json(number, record) | {"partition_count": partitions}
+                data = (json.dumps(row, ensure_ascii=False) if output_format == "json" else "\n".join(yaml_lines([row]))).encode() + b"\n"
+            out.write(data.decode(errors="backslashreplace").translate(escapes_of(output_format)).encode() if terminal else data)
         out.flush()
         if count is not None:
             count -= len(records)

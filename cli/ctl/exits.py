@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 
 
@@ -24,6 +26,15 @@ class CommandError(Exception):
 
 def usage(text: str) -> CommandError:
     return CommandError(Exit.USAGE, text)
+
+
+@contextmanager
+def reading(source: str) -> Iterator[None]:
+    """Report the ValueError of a reader of `cli.values` as a mistake in `source`: a flag, variable or file."""
+    try:
+        yield
+    except ValueError as error:
+        raise usage(f"{source}: {error}") from None
 
 
 def explain(error: Exception) -> CommandError | None:

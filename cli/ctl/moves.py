@@ -5,7 +5,6 @@ The cluster carries them out as tasks, so they go on when the command is interru
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
@@ -14,18 +13,18 @@ import typer
 
 from cli.ctl.command import ADMIN_CHANGE, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import counted, table
+from cli.ctl.plans import MOVES_MAX, read_plan
 from cli.ctl.task import AtATimeFlag, ThrottleFlag, follow, limits
 
 MOVES = {"topic": "TOPIC", "partition": "PARTITION", "current": "REPLICAS", "replicas": "NEW REPLICAS", "size_bytes": "BYTES"}
-
-MOVES_MAX = 5_000
-"""In one request, which may have a megabyte."""
 
 NodeArgument = Annotated[int, typer.Argument(help="Id of the node.", show_default=False)]
 NoWaitFlag = Annotated[bool, typer.Option("--no-wait", help="Return at once; `kraft-ctl task list` shows the progress.")]
 YesFlag = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 DryRunFlag = Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing. With --format json it can be given to --execute.")]
-ExecuteFlag = Annotated[Path | None, typer.Option("--execute", help="File with the plan of a dry run. Refused if the cluster has changed since.")]
+ExecuteFlag = Annotated[
+    Path | None, typer.Option("--execute", help="File with the plan of a dry run (refused if outdated), or of kafka-reassign-partitions.")
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -39,21 +38,6 @@ def add_to(app: typer.Typer) -> None:
         command(app, name, ADMIN_CHANGE)(function)
 
 
-def _plan_of(file: Path) -> list[Any]:
-    """The moves of a dry run's output. Raises CommandError."""
-    try:
-        moves = json.loads(file.read_text())
-    except OSError as error:
-        raise usage(f"--execute: {file} cannot be read: {error.strerror}") from error
-    except ValueError as error:
-        raise usage(f"--execute: {file} is not a plan; make one with --dry-run --format json") from error
-    if not isinstance(moves, list):
-        raise usage(f"--execute: {file} is not a plan; make one with --dry-run --format json")
-    if len(moves) > MOVES_MAX:
-        raise usage(f"--execute: {file} has {len(moves)} moves, and at most {MOVES_MAX} can be carried out as planned; divide it into several files")
-    return moves
-
-
 def _planned(session: Session, path: str, body: Mapping[str, Any], dry_run: bool, execute: Path | None, no_wait: bool, nothing: str) -> Answer:
     """Show a plan, or start the task that carries it out."""
     if dry_run and execute is not None:
@@ -62,7 +46,7 @@ def _planned(session: Session, path: str, body: Mapping[str, Any], dry_run: bool
     if dry_run:
         moves = admin.post(path, {**body, "dry_run": True})["moves"]
         return Answer(moves, table(moves, MOVES) if moves else [nothing])
-    plan = {"moves": _plan_of(execute)} if execute is not None else {}
+    plan = {"moves": read_plan(execute)} if execute is not None else {}
     return _started(session, admin.post(path, {**body, **plan}), no_wait)
 
 
@@ -158,9 +142,9 @@ def _parse_move(text: str) -> tuple[str, int | None, list[int]]:
     """(topic, partition or None for all, nodes) of "orders:0=1,2,4"."""
     place, _, nodes = text.partition("=")
     topic, colon, number = place.partition(":")
-    if not topic or not all(node.isdigit() for node in nodes.split(",")) or (colon and not number.isdigit()):
-        raise usage(f"'{text}' is not a move; write orders:0=1,2,4 or orders=1,2,4")
-    return topic, int(number) if colon else None, [int(node) for node in nodes.split(",")]
+    if not topic or not all(node.strip().isdecimal() for node in nodes.split(",")) or (colon and not number.strip().isdecimal()):
+        raise usage(f"'{text}' is not a move; write orders:0=1,2,4 or orders=1,2,4, or give a file to `kraft-ctl rebalance --execute`")
+    return topic.strip(), int(number) if colon else None, [int(node) for node in nodes.split(",")]
 
 
 def rolling_restart(

@@ -3,72 +3,147 @@
 from __future__ import annotations
 
 import json
+import os
 from base64 import b64decode, b64encode
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, BinaryIO
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 from broker.records.reader import Record
 from cli.ctl.exits import usage
 from cli.ctl.times import show_time
+from cli.values.text import quoted
 
-CHUNK_BYTES = 1 << 20
-TIME_MS_MAX = 1 << 53
-"""JSON numbers are exact up to here."""
+TIME_MS_MAX = (1 << 63) - 1
+_VALUES = frozenset({"value", "value_base64"})
+_KNOWN = _VALUES | {"topic", "partition", "partition_count", "offset", "timestamp", "key", "key_base64", "headers"}
 
 
-def chunks(file: BinaryIO) -> Iterator[list[bytes]]:
-    """Lines without their ends, as soon as they arrive: from a terminal one by one, from a file many at a time."""
-    rest = b""
-    read = getattr(file, "read1", file.read)
-    while data := read(CHUNK_BYTES):
-        *lines, rest = (rest + data).split(b"\n")
-        if lines:
-            yield lines
-    if rest:
-        yield [rest]
+class Line(NamedTuple):
+    """A record with the partition that it was read from, and the number of partitions of that topic. None: not known."""
+
+    record: Record
+    partition: int | None = None
+    partition_count: int | None = None
 
 
 class LineParser:
     """Converts lines to records. `key` and `headers` belong to every record; with `separator`, each line begins with its own key."""
 
-    def __init__(self, now_ms: int, key: str | None, headers: Mapping[str, str], separator: str | None, as_json: bool) -> None:
+    def __init__(
+        self, now_ms: int, key: str | None, headers: Sequence[tuple[str, str]], separator: str | None, as_json: bool, warn: Callable[[str], None]
+    ) -> None:
+        if separator == "":
+            raise usage("--key-separator is empty; give the text between key and value")
         self.now_ms = now_ms
-        self._key = None if key is None else key.encode()
-        self._headers = tuple((name, value.encode()) for name, value in headers.items())
-        self._separator = None if separator is None else separator.encode()
+        self._key = None if key is None else os.fsencode(key)
+        self._headers = tuple((name, os.fsencode(value)) for name, value in headers)
+        self._separator = None if separator is None else os.fsencode(separator)
         self._as_json = as_json
-        self._line = 0
+        self._warn = warn
+        self.begin("")
 
-    def parse(self, line: bytes) -> Record:
-        """Convert one line. Raises CommandError with its number."""
+    def begin(self, name: str) -> None:
+        """Count the lines of another file; "" is the standard input."""
+        self._of = f" of {name}" if name else ""
+        self._line = 0
+        self._warned = False
+
+    def parse(self, line: bytes) -> Line | None:
+        """Convert one line; None for an empty one between JSON. Raises CommandError with its number."""
         self._line += 1
         if self._as_json:
-            return self._parse_json(line)
+            try:
+                return self._parse_json(line) if line.strip() else None
+            except json.JSONDecodeError as error:
+                why = f"is not JSON ({error.msg}, column {error.colno}); write one object on each line, as `jq -c` does"
+            except UnicodeDecodeError:
+                why = 'is not UTF-8; save it as UTF-8, and put binary data into "value_base64"'
+            except (ValueError, RecursionError) as error:
+                why = f"is not a record {error}; without --json, each line is stored as it is"
+            raise usage(f"line {self._line}{self._of} {why}")
         key, value = self._key, line
         if self._separator is not None:
             key, found, value = line.partition(self._separator)
             if not found:
-                raise usage(f"line {self._line} has no key: it does not contain the separator '{self._separator.decode()}'")
-        return Record(0, self.now_ms, key, value, self._headers)
+                hint = "; for a tab, write $'\\t'" if self._separator == b"\\t" else ""
+                raise usage(f"line {self._line}{self._of} has no key: it does not contain the separator '{os.fsdecode(self._separator)}'{hint}")
+        return Line(Record(0, self.now_ms, key, value, self._headers))
 
-    def _parse_json(self, line: bytes) -> Record:
-        try:
-            found = from_json(json.loads(line), self.now_ms)
-        except ValueError as error:
-            raise usage(f"line {self._line} is not a record {error}") from None
-        return found._replace(key=self._key if found.key is None else found.key, headers=(*found.headers, *self._headers))
+    def _parse_json(self, line: bytes) -> Line:
+        row = _from_kcat(json.loads(line))
+        found = from_json(row, self.now_ms, needs_value=True)
+        if not self._warned and (unknown := row.keys() - _KNOWN):
+            self._warned = True
+            self._warn(f"line {self._line}{self._of}: the field {quoted(min(unknown))} is no part of a record; such fields are not stored")
+        record = found._replace(key=self._key if found.key is None else found.key, headers=(*found.headers, *self._headers))
+        return Line(record, _count(row, "partition"), _count(row, "partition_count"))
 
 
-def from_json(row: Any, now_ms: int) -> Record:
-    """The record of a row as `to_json` makes it. Raises ValueError."""
+def partition_for(line: Line, count: int, warn: Callable[[str], None]) -> int | None:
+    """The partition of a copied record in a topic that has `count`; None: by key. Clients hash keys differently, so a key cannot replace it."""
+    if line.partition is None or count == 1:
+        return None
+    if line.partition_count not in (None, count):
+        warn("the records come from a topic with another number of partitions; they are placed by key, as Java clients do")
+        return None
+    if line.partition >= count:
+        warn(f"the topic has only {count} partitions; records of partition N go to N modulo {count}. --by-key places them as Java clients do")
+    return line.partition % count
+
+
+def _count(row: Mapping[str, Any], name: str) -> int | None:
+    value = row.get(name)
+    if value in (None, -1):
+        return None
+    if not str(value).isdecimal():
+        raise ValueError(f'because "{name}" is not a whole number from 0 on')
+    return int(str(value))
+
+
+def _from_kcat(row: Any) -> Any:
+    """A row of `kcat -J` in the form of `to_json`; any other row as it is."""
+    if not isinstance(row, dict) or not row.keys() >= {"topic", "offset", "payload"} or row.keys() & _VALUES:
+        return row
+    headers = row.get("headers")
+    if isinstance(headers, list) and len(headers) % 2 == 0:
+        row["headers"] = [{"name": name, "value": value} for name, value in zip(headers[::2], headers[1::2], strict=True)]
+    return {{"payload": "value", "ts": "timestamp"}.get(name, name): value for name, value in row.items() if name not in ("tstype", "broker")}
+
+
+def from_json(row: Any, now_ms: int, needs_value: bool = False) -> Record:
+    """The record of a row as `to_json` makes it. Raises ValueError.
+
+    A record without a value deletes its key. So a row with unknown fields must name its value, and with `needs_value` every row.
+    """
     try:
-        headers = tuple((str(header["name"]), _bytes(header, "value")) for header in row.get("headers", ()))
-        time_ms = int(row.get("timestamp", now_ms))
-        if not -1 <= time_ms <= TIME_MS_MAX:
-            raise ValueError(f"{time_ms} is not a time in milliseconds since 1970")
-        return Record(0, time_ms, _bytes(row, "key"), _bytes(row, "value"), headers)
-    except (ValueError, AttributeError, TypeError, KeyError, OverflowError) as error:
+        if not isinstance(row, dict):
+            raise ValueError("it is not an object")
+        if not row.keys() & _VALUES and (needs_value or row.keys() - _KNOWN):
+            raise ValueError('it has no "value" (to delete a key, write "value": null)')
+        time_ms = now_ms if row.get("timestamp") is None else _time_ms(row["timestamp"])
+        return Record(0, time_ms, _bytes(row, "key"), _bytes(row, "value"), _headers(row.get("headers") or []))
+    except (ValueError, TypeError) as error:
         raise ValueError(f'as in {{"key": "a", "value": "b"}}: {error}') from None
+
+
+def _time_ms(value: Any) -> int:
+    with suppress(ValueError, TypeError, OverflowError):
+        if not isinstance(value, bool) and -1 <= int(value) <= TIME_MS_MAX:
+            return int(value)
+    raise ValueError(f"{quoted(str(value))} is not a time in milliseconds since 1970")
+
+
+def _headers(given: Any) -> tuple[tuple[str, bytes | None], ...]:
+    """From an object, or from a list of objects with "name" or "key"."""
+    rows = [{"name": name, "value": value} for name, value in given.items()] if isinstance(given, dict) else given
+    found = []
+    for row in rows if isinstance(rows, list) else [rows]:
+        name = _bytes(row, "name" if "name" in row else "key") if isinstance(row, dict) else None
+        if name is None or (len(row) > 1 and not row.keys() & _VALUES):
+            raise ValueError('a header needs "name" and "value"')
+        found.append((name.decode(), _bytes(row, "value")))
+    return tuple(found)
 
 
 def _bytes(row: Mapping[str, Any], name: str) -> bytes | None:

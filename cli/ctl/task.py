@@ -13,6 +13,7 @@ import typer
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
 from cli.progress import ProgressLines
+from cli.terminal import ONE_LINE
 
 POLL_S = 0.5
 BAR_WIDTH = 20
@@ -21,10 +22,26 @@ TASKS = {"id": "ID", "what": "WHAT", "state": "STATE", "done": "DONE", "total": 
 app = typer.Typer(help="Show and cancel long work of the cluster.", rich_markup_mode=None, no_args_is_help=True)
 Id = Annotated[str, typer.Argument(help="Id of the task.", show_default=False)]
 
+
+def _size(text: str) -> int:
+    from cli.values.size import read_size
+
+    try:
+        return read_size(text)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+
+
 AtATimeFlag = Annotated[int, typer.Option("--at-a-time", help="Partitions that move at the same time.", min=1, max=1000)]
 ThrottleFlag = Annotated[
     int | None,
-    typer.Option("--throttle", help="Bytes per second that may be copied from and to each node; 0 = no limit.", min=0, show_default=False),
+    typer.Option(
+        "--throttle",
+        help="Bytes per second that may be copied from and to each node; 0 = no limit.",
+        parser=_size,
+        metavar="SIZE",
+        show_default=False,
+    ),
 ]
 
 
@@ -63,7 +80,7 @@ def follow(session: Session, task_id: str, exists: bool = True) -> Answer:
             return Answer(task, [describe(task)], Exit.OK if task["state"] == "done" else Exit.FAILED)
         if shown:
             bar = "#" * (BAR_WIDTH * task["done"] // max(1, task["total"]))
-            line = f"[{bar:{BAR_WIDTH}}] {describe(task)}"[: shutil.get_terminal_size().columns - 1]
+            line = f"[{bar:{BAR_WIDTH}}] {describe(task)}".translate(ONE_LINE)[: shutil.get_terminal_size().columns - 1]
             print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
         else:
             lines.maybe_print(task)

@@ -2,38 +2,31 @@
 
 from __future__ import annotations
 
-import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 from cli.ctl.exits import usage
-
-_AGO = re.compile(r"(\d+)(s|m|h|d)")
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
+from cli.values.moment import read_moment_ms
 
 
 def parse_time(text: str, now: datetime) -> int:
-    """Milliseconds since 1970 of "2026-12-17T09:30", "2026-12-17T09:30:00Z", "30m" (ago), or milliseconds. `now` has a time zone, the default one."""
-    ago = _AGO.fullmatch(text)
-    if ago:
-        return int((now - timedelta(**{_UNITS[ago[2]]: int(ago[1])})).timestamp() * 1000)
-    if text.isdigit() and len(text) >= 12:
-        return int(text)
+    """`read_moment_ms` for a command. Raises CommandError."""
     try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise usage(
-            f"'{text}' is not a time; write 2026-12-17T09:30, 2026-12-17T09:30Z, 30m (ago; also s, h, d) or milliseconds since 1970"
-        ) from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=now.tzinfo)).timestamp() * 1000)
+        return read_moment_ms(text, now)
+    except ValueError as error:
+        raise usage(str(error)) from None
 
 
 def local_now() -> datetime:
-    return datetime.now(UTC).astimezone()
+    """Without a zone, because today's offset from UTC does not hold for other dates."""
+    return datetime.now()
 
 
 def show_time(time_ms: int) -> str:
-    """A record's time in the local time zone, "-" if it has none."""
-    return datetime.fromtimestamp(time_ms / 1000).astimezone().isoformat(timespec="milliseconds") if time_ms >= 0 else "-"
+    """A record's time in the local time zone, "-" if it has none, and the number if it is beyond the calendar."""
+    try:
+        return datetime.fromtimestamp(time_ms / 1000, UTC).astimezone().isoformat(timespec="milliseconds") if time_ms >= 0 else "-"
+    except (ValueError, OverflowError, OSError):
+        return str(time_ms)
 
 
 def duration(milliseconds: float | None) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import selectors
 from collections.abc import Iterator, Mapping
 
@@ -124,14 +125,14 @@ class Reader:
                 raise RefusedError(f"no broker returns the records of {places}", ErrorCode.REQUEST_TIMED_OUT)
 
     def last(self, count: int) -> list[Found]:
-        """The newest `count` records of all partitions together, by time."""
+        """The newest `count` records of all partitions together. Each partition keeps its order; time decides between partitions."""
         window = max(1, count)
         while True:
             start = {number: max(self.first[number], end - window) for number, end in self.ends.items()}
-            found = [record for records in self.read(start, follow=False) for record in records]
-            complete = {number for number in start if start[number] == self.first[number]}
-            per_partition = {number: sum(one == number for one, _ in found) for number in start}
-            if all(number in complete or per_partition[number] >= count for number in start):
-                found.sort(key=lambda one: (one[1].timestamp, one[0], one[1].offset))
-                return found[len(found) - min(count, len(found)) :]
+            found: dict[int, list[Found]] = {number: [] for number in start}
+            for records in self.read(start, follow=False):
+                found[records[0][0]] += records
+            if all(start[number] == self.first[number] or len(found[number]) >= count for number in start):
+                newest = heapq.merge(*(one[::-1] for one in found.values()), key=lambda one: (one[1].timestamp, one[0]), reverse=True)
+                return list(newest)[:count][::-1]
             window *= 4  # markers of transactions and compacted records use offsets, too

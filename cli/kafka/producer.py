@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -12,10 +13,11 @@ from broker.protocol._generated.produce import PartitionProduceData, ProduceRequ
 from broker.records.builder import build_batch
 from broker.records.reader import Record
 from cli.kafka.client import TOPIC_NAMES_VERSION, Client
-from cli.kafka.errors import RefusedError, check
+from cli.kafka.errors import RefusedError, UnreachableError, check
 
 BATCH_BYTES = 512 * 1024
 """Brokers accept batches of 1 MiB by default. A larger record has a batch of its own."""
+TOO_LARGE = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
 SEQUENCE_END = 1 << 31
 
 
@@ -49,11 +51,12 @@ class Producer:
         self._client = client
         self._topic = topic
         self._codec = codec
+        self._batch_bytes = BATCH_BYTES
         count = len(client.topic(topic).partitions)
         if partition is not None and partition >= count:
             raise RefusedError(f"partition {partition} of topic {topic}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"the topic has {count} partitions")
         self._partition = partition
-        self._partitions = count
+        self.partitions = count
         self._next = random.randrange(count)
         self._sequences = [0] * count
         self._id, self._epoch = client.retry(self._identify)
@@ -64,26 +67,31 @@ class Producer:
         check(answer.error_code, "the cluster refused a producer id")
         return answer.producer_id, answer.producer_epoch
 
-    def write(self, records: Sequence[Record]) -> Iterator[Written]:
-        """Write records and yield what was acknowledged. Raises RefusedError or UnreachableError; what was yielded before has been written."""
-        by_partition: dict[int, list[Record]] = {}
-        self._next = (self._next + 1) % self._partitions
-        for record in records:
-            by_partition.setdefault(self._choose(record.key), []).append(record)
-        rounds = {number: _batches(found) for number, found in by_partition.items()}
-        while rounds:
-            batches = {number: batch for number, rest in rounds.items() if (batch := next(rest, None))}
-            rounds = {number: rounds[number] for number in batches}
-            if batches:
-                yield from self._send(batches)
+    def write(self, records: Sequence[Record], partitions: Sequence[int | None] = ()) -> Iterator[Written]:
+        """Write records and yield what was acknowledged. `partitions`: one for each record, or None where the producer chooses.
+
+        Raises RefusedError or UnreachableError; what was yielded before has been written.
+        """
+        queues: dict[int, deque[Record]] = defaultdict(deque)
+        self._next = (self._next + 1) % self.partitions
+        for record, number in zip(records, partitions or [None] * len(records), strict=True):
+            queues[self._choose(record.key) if number is None else number].append(record)
+        while batches := {number: _first_batch(queue, self._batch_bytes) for number, queue in queues.items() if queue}:
+            for written in self._send(batches):
+                for _ in range(written.records):
+                    queues[written.partition].popleft()
+                yield written
 
     def _choose(self, key: bytes | None) -> int:
         if self._partition is not None:
             return self._partition
-        return self._next if key is None else (murmur2(key) & 0x7FFFFFFF) % self._partitions
+        return self._next if key is None else (murmur2(key) & 0x7FFFFFFF) % self.partitions
 
-    def _send(self, batches: dict[int, list[Record]]) -> list[Written]:
-        """Write one batch for each partition."""
+    def _send(self, batches: dict[int, list[Record]]) -> Iterator[Written]:
+        """Write one batch for each partition. One that is too large for the topic is left out, and further ones are smaller.
+
+        The limit is found by trying, because a user who may write need not have the right to read the topic's settings.
+        """
         waiting = {
             number: bytes(build_batch(records, self._codec, (self._id, self._epoch, self._sequences[number]))) for number, records in batches.items()
         }
@@ -101,28 +109,40 @@ class Producer:
                     acks=-1, timeout_ms=self._client.timeout_ms, topic_data=[TopicProduceData(name=self._topic, partition_data=data)]
                 )
                 answer = self._client.broker(leader).ask(request, ProduceResponse, TOPIC_NAMES_VERSION)
+                refused = None
                 for result in answer.responses[0].partition_responses:
-                    if result.error_code != ErrorCode.DUPLICATE_SEQUENCE_NUMBER:  # an earlier attempt was written, but not acknowledged
-                        check(result.error_code, f"write records to {self._topic}-{result.index}", result.error_message)
+                    batch = batches[result.index]
+                    if result.error_code in (0, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):  # or an earlier attempt was written, but not acknowledged
+                        written.append(Written(result.index, len(batch), result.base_offset))
+                        self._sequences[result.index] = (self._sequences[result.index] + len(batch)) % SEQUENCE_END
+                    elif result.error_code in TOO_LARGE and len(batch) > 1:
+                        self._batch_bytes = min(self._batch_bytes, sum(map(_size, batch)) // 2)
+                    else:
+                        refused = refused or result
+                        continue
                     del waiting[result.index]
-                    written.append(Written(result.index, len(batches[result.index]), result.base_offset))
+                if refused:
+                    check(refused.error_code, f"write records to {self._topic}-{refused.index}", refused.error_message)
 
-        self._client.retry(attempt)
-        for number, records in batches.items():
-            self._sequences[number] = (self._sequences[number] + len(records)) % SEQUENCE_END
-        return written
+        try:
+            self._client.retry(attempt)
+        except (RefusedError, UnreachableError):
+            yield from written
+            raise
+        yield from written
 
 
-def _batches(records: Iterable[Record]) -> Iterator[list[Record]]:
-    """Split records into batches of at most BATCH_BYTES, before compression."""
+def _size(record: Record) -> int:
+    return 32 + len(record.key or b"") + len(record.value or b"") + sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
+
+
+def _first_batch(records: Iterable[Record], bytes_max: int) -> list[Record]:
+    """The first records that fit into `bytes_max` before compression, and at least one."""
     batch: list[Record] = []
     size = 0
     for record in records:
-        length = 32 + len(record.key or b"") + len(record.value or b"") + sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
-        if batch and size + length > BATCH_BYTES:
-            yield batch
-            batch, size = [], 0
+        size += _size(record)
+        if batch and size > bytes_max:
+            break
         batch.append(record)
-        size += length
-    if batch:
-        yield batch
+    return batch

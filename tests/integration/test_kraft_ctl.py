@@ -91,6 +91,18 @@ def test_settings() -> None:
     assert "[1, 2, 3]" in text("config", "show", "broker", "9", code=Exit.NOT_FOUND)
 
 
+def test_a_copy_keeps_partitions_and_order() -> None:
+    for name in ("original", "copied"):
+        text("topic", "create", name, "--partitions", "3", "--config", "max.message.bytes=4096", "--config", "retention.ms=-1")
+    headers = [{"name": "h", "value": None}, {"name": "h", "value_base64": "/w=="}]
+    rows = [{"partition": n % 3, "timestamp": 900 - n, "key": f"k{n}", "value_base64": "/w0K" * 30, "headers": headers} for n in range(300)]
+    text("produce", "original", "--json", data="\r\n\r\n".join(map(json.dumps, rows)).encode("utf-16"))
+    text("produce", "copied", "--json", data=text("consume", "original", "--format", "json").encode())
+    found = [{name: one[name] for name in rows[0]} for one in consumed("copied", "--last", "999")]
+    assert sorted(found, key=lambda one: one["partition"]) == sorted(rows, key=lambda one: one["partition"])
+    assert "1 record of copied acknowledged" in text("produce", "copied", data=b"a\n" + b"x" * 5000 + b"\n", code=Exit.FAILED)
+
+
 def test_records() -> None:
     text("topic", "create", "records", "--partitions", "3")
     written = ask("produce", "records", "--key-separator", ":", "--header", "source=test", data=b"a:1\nb:2\na:3\nc:4\n")

@@ -14,29 +14,30 @@ from kafka.partitioner.default import murmur2 as java_murmur2
 from broker.records.reader import Record
 from cli.ctl.bench import percentile
 from cli.ctl.exits import CommandError, Exit
-from cli.ctl.records import LineParser, chunks, to_json, to_line
+from cli.ctl.records import LineParser, to_json, to_line
 from cli.ctl.times import parse_time
 from cli.kafka.producer import murmur2
+from cli.values.lines import read_lines
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=timezone(timedelta(hours=1)))
 DATA = st.none() | st.binary(max_size=8) | st.text(max_size=8).map(str.encode)
 
 
 def parser(key: str | None = None, separator: str | None = None, as_json: bool = False) -> LineParser:
-    return LineParser(5, key, {"source": "test"} if not as_json else {}, separator, as_json)
+    return LineParser(5, key, [("source", "test")] if not as_json else [], separator, as_json, print)
 
 
 @given(DATA, DATA, st.lists(st.tuples(st.text(max_size=5), DATA), max_size=3))
 def test_json_of_a_consumed_record_can_be_produced(key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]]) -> None:
     record = Record(0, 1_700_000_000_000, key, value, tuple(headers))
-    assert parser(as_json=True).parse(json.dumps(to_json(3, record)).encode()) == record
+    assert parser(as_json=True).parse(json.dumps(to_json(3, record)).encode()) == (record, 3, None)
 
 
 def test_keys_come_from_the_flag_or_from_the_line() -> None:
     headers = (("source", b"test"),)
-    assert parser().parse(b"a:b") == Record(0, 5, None, b"a:b", headers)
-    assert parser(key="k").parse(b"a") == Record(0, 5, b"k", b"a", headers)
-    assert parser(separator=":").parse(b"a:b:c") == Record(0, 5, b"a", b"b:c", headers)
+    assert parser().parse(b"a:b").record == Record(0, 5, None, b"a:b", headers)
+    assert parser(key="k").parse(b"a").record == Record(0, 5, b"k", b"a", headers)
+    assert parser(separator=":").parse(b"a:b:c").record == Record(0, 5, b"a", b"b:c", headers)
 
 
 @pytest.mark.parametrize(
@@ -51,12 +52,12 @@ def test_an_invalid_line_is_named(as_json: bool, line: bytes) -> None:
 
 
 def test_an_object_as_value_is_written_as_json() -> None:
-    assert parser(as_json=True).parse(b'{"value": {"total": 1}}').value == b'{"total":1}'
+    assert parser(as_json=True).parse(b'{"value": {"total": 1}}').record.value == b'{"total":1}'
 
 
 def test_lines_are_found_in_any_input() -> None:
-    assert [line for lines in chunks(io.BytesIO(b"a\n\nb")) for line in lines] == [b"a", b"", b"b"]
-    assert list(chunks(io.BytesIO(b""))) == []
+    assert [line for lines in read_lines(io.BytesIO(b"a\n\nb")) for line in lines] == [b"a", b"", b"b"]
+    assert list(read_lines(io.BytesIO(b""))) == []
 
 
 def test_fields_are_printed_before_the_value() -> None:
@@ -80,7 +81,7 @@ def test_times(text: str, expected: datetime) -> None:
     assert parse_time(text, NOW) == expected.timestamp() * 1000
 
 
-@pytest.mark.parametrize("text", ["yesterday", "", "5", "30 m"])
+@pytest.mark.parametrize("text", ["yesterday", "", "5", "30M", "202612170930", "2026-12-17+01:00", "01/02/2026", "1" * 19])
 def test_an_invalid_time_is_refused(text: str) -> None:
     with pytest.raises(CommandError, match="is not a time"):
         parse_time(text, NOW)
