@@ -43,7 +43,7 @@ class _Security:
         answers = await asyncio.gather(*(worker.channel.probe(REPORT, seconds) for worker in self._supervisor.workers if worker.listens))
         known = {one.json().get("secured") for one in answers} - {None}
         if not known:
-            return self._was_secured or None
+            return self._was_secured or any(worker.secured for worker in self._supervisor.workers) or None
         self._was_secured = True in known
         return self._was_secured
 

@@ -25,6 +25,7 @@ class Report(msgspec.Struct, frozen=True):
     cpu_seconds: float = 0.0
     produce_responses: int = 0
     produce_seconds: float = 0.0
+    secured: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

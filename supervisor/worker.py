@@ -53,7 +53,7 @@ class ExitCodes:
 class Worker:
     """`run` owns the process; all other methods only send it signals. `ready` is set while its last report says that it serves clients.
 
-    `failed`: why it stays down. `leaving`: its broker is being removed from the cluster.
+    `failed`: why it stays down. `leaving`: its broker is being removed from the cluster. `secured`: as it has last known it.
     """
 
     def __init__(self, plan: WorkerPlan, limits: Limits, exits: ExitCodes, events: Events) -> None:
@@ -66,7 +66,7 @@ class Worker:
         self.checked: str | None = None
         self.failed = ""
         self.exit_code: int | None = None
-        self.leaving = False
+        self.leaving = self.secured = False
         self._limits, self._exits, self._events = limits, exits, events
         self._process: WorkerProcess | None = None
         self._now = asyncio.get_running_loop().time
@@ -167,6 +167,8 @@ class Worker:
         report = msgspec.json.decode(answer.body, type=Report)
         self.meter.add(self._now(), report)
         self.checked, self._misses = timestamp(), 0
+        if report.secured is not None:
+            self.secured = report.secured
         if not report.ready:
             self.ready.clear()
             return

@@ -102,3 +102,12 @@ async def test_changes_need_a_token_as_soon_as_the_cluster_is_secured(stand_ins:
             assert (await client.post("/restart")).status_code == 401
             header = {"Authorization": token.path.read_text().partition(": ")[2].strip()}
             assert (await client.post("/scale", json={"workers": 1}, headers=header)).status_code == 202
+
+
+async def test_reports_tell_that_the_cluster_is_secured_before_any_change_is_requested(stand_ins: StandIns) -> None:
+    async with stand_ins.running(1, Options()) as supervisor:
+        for secured in (True, None):
+            stand_ins.respond("load", ready=True, incarnation=1, secured=secured)
+            await supervisor.workers[0].heartbeat()
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(create_app(supervisor, AdminConfig())), base_url="http://localhost") as client:
+            assert (await client.post("/restart")).status_code == 401
