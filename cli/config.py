@@ -51,7 +51,7 @@ def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:
 
 def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, kafka_flags: Mapping[str, str] | None = None) -> Settings:
     """Load all values. `flags`: by key name, only those that were given. Raises ConfigError with all problems."""
-    settings = Settings()
+    settings = Settings(file=path)
     if path is not None:
         take_file(settings, path)
     take_environment(settings, env)

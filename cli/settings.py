@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from broker.errors import KafkaError
@@ -37,6 +38,7 @@ class Settings:
     """Problems by key. A valid value of higher precedence turns one into a warning."""
     only_in_kafka: dict[str, str] = field(default_factory=dict, repr=False)
     """Settings that Kafka has and the node does not get."""
+    file: Path | None = None
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
         """Set one value, or record its problem. An invalid `optional` one is ignored with a warning."""

@@ -20,7 +20,7 @@ from admin_api.local import MessageLimits, socket_path, sockets_in
 from admin_api.local_token import LocalToken
 from broker.config import MIB, WORKER_STRIDE, NodeConfig
 from broker.io.machine import BUDGET_SHARE, cores, memory_bytes
-from cli.config import ConfigError, Settings, cluster_enabled, node_config, split_address
+from cli.config import DEFAULT_FILE, ConfigError, Settings, cluster_enabled, node_config, split_address
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.keys import KEYS, WORKERS_MAX, Value
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
@@ -111,6 +111,8 @@ def _environment(settings: Settings, changed: Mapping[str, Value], kafka: Mappin
     """The whole configuration as environment variables, which take precedence over the file."""
     names = {name for key in KEYS.values() for name in key.env_names}
     kept = {name: value for name, value in os.environ.items() if name not in names and name not in _OWN}
+    if settings.file != DEFAULT_FILE and os.path.lexists(DEFAULT_FILE.parent):
+        kept["CHRONIK_CONFIG"] = os.devnull  # the default file is that of another node
     given = {**{name: value for name, value in settings.values.items() if settings.given(name)}, **changed}
     values = {KEYS[name].env_names[0]: _text(value) for name, value in given.items()}
     return {**kept, **values, **{f"CHRONIK_KAFKA__{name.replace('.', '_').upper()}": value for name, value in kafka.items()}}

@@ -15,12 +15,12 @@ from broker.node.neighbours import Follower, Neighbours, NodeReport
 from broker.node.problem_log import ProblemLog
 from broker.node.problems import (
     DEGRADED,
-    REPAIR,
     UNHEALTHY,
     Problem,
     foreign_problems,
     partition_problems,
     quorum_problem,
+    repair_of,
     utc,
 )
 from broker.node.progress import Progress
@@ -194,7 +194,7 @@ class Health:
         for node, absence in sorted(self.neighbours.absent.items()):
             where = f"node {node} ({base.links.peers.get(node, '')})"
             text = f"{where} has not responded since {utc(absence.since_ms)}" + (f": {absence.why}" if absence.why else "")
-            found.append(Problem("node_unreachable", DEGRADED, text, REPAIR, node))
+            found.append(Problem("node_unreachable", DEGRADED, text, repair_of(node), node))
         task = running_task(base.image())
         if task is not None and task.kind == REPLACE:
             text = f"node {task.node_id} has been away for longer than {REPLACE_AFTER}, so its replicas are being rebuilt on other nodes"

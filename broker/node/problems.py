@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from broker.config import WORKER_STRIDE
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 
@@ -136,3 +137,10 @@ def foreign_problems(reports: Mapping[int, Iterable[Problem]]) -> list[Problem]:
         for node, problems in sorted(reports.items())
         for problem in problems
     ]
+
+
+def repair_of(broker: int) -> str:
+    """What to do about a broker that does not respond."""
+    worker, node = divmod(broker, WORKER_STRIDE)
+    restored = f". It is worker {worker} of node {node}: a restore or a move must include DATA_DIR-worker-{worker} (docs/operations/backup.md)"
+    return REPAIR + (restored if worker else "")

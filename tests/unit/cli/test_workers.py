@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from broker.node.problems import repair_of
 from cli import workers
-from cli.config import ConfigError, load, node_config
+from cli.config import ConfigError, find_file, load, node_config
 from cli.exits import StartError
 from cli.start import has_workers
 from supervisor.cluster import ChangeError
@@ -149,3 +150,18 @@ def test_a_new_worker_is_refused_if_its_data_would_be_outside_the_volume(tmp_pat
         workers.run(given, lambda: None, follows=False)
     (tmp_path / "data-worker-1").mkdir()
     workers.check_volume(tmp_path / "data", 2)
+
+
+def test_workers_do_not_read_the_file_of_another_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    default, own = tmp_path / "chronik.toml", tmp_path / "own.toml"
+    default.write_text("[admin]\nauthentication = false")
+    own.write_text(f'data_dir = "{tmp_path}/data"')
+    for module in ("config", "workers"):
+        monkeypatch.setattr(f"cli.{module}.DEFAULT_FILE", default)
+    for plan in workers.plans(load({}, {}, own), 2):
+        assert node_config(load({}, plan.environment, find_file(None, plan.environment))).admin.authentication
+
+
+def test_the_advice_for_an_absent_worker_names_its_directory(tmp_path: Path) -> None:
+    first, second = workers.plans(settings(tmp_path), 2)
+    assert "worker" not in repair_of(first.broker_id) and "DATA_DIR-worker-1" in repair_of(second.broker_id)
