@@ -47,9 +47,9 @@ class Visit(NamedTuple):
 
 
 def check_advertised(info: Json, members: Sequence[Json], access_of: Callable[[], Access], timeout_s: float) -> Iterator[Finding]:
-    """`info`, `members`: from the admin API. Nodes that are down are left to the other checks."""
+    """`info`, `members`: from the admin API. Nodes that are down or serve no clients are left to the other checks."""
     yield from _meaningless_hosts(members)
-    running = [one for one in members if one.get("kafka_port") and one["reachable"]]
+    running = [one for one in members if one.get("kafka_port") and one["reachable"] and one.get("health") != "unhealthy"]
     places = {Place(one.get("advertised_host") or _default_host(info, one), one["kafka_port"], one["node_id"]) for one in running}
     yield from _shared(places)
     protocol = info.get("security_protocol", "")

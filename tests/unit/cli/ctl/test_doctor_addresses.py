@@ -74,3 +74,9 @@ async def test_certificates_are_verified(brokers, tmp_path):
     assert [one.level for one in await findings(brokers, tls=ssl.create_default_context(cafile=authority))] == [OK]
     found = await findings(brokers, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     assert [(one.level, "certificate there is refused" in one.text) for one in found] == [(PROBLEM, True)] * 2
+
+
+async def test_the_address_is_not_blamed_while_a_node_waits_for_its_cluster(brokers):
+    member = {"node_id": 1, "addr": "127.0.0.1:1", "reachable": True, "health": "unhealthy", "kafka_port": brokers[0][1].port}
+    await brokers[0][1].stop(0)
+    assert not list(check_advertised({}, [member], lambda: Access(None, None), 60))
