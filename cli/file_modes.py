@@ -6,15 +6,36 @@ import os
 import re
 import stat
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 from broker.config import NodeConfig
 
 _OWN = re.compile(r"journal|wal|trash|snapshots|quarantine|rewriting|(checkpoint|catalog)_\d+|snapshot_\d+\.snap|diagnostics\.tar\.gz|format.*")
 
 
-def restrict_new_files() -> None:
-    """For this process and those that it starts. A stricter umask stays."""
-    os.umask(os.umask(0o077) | stat.S_IRWXO)
+def restrict_new_files() -> int:
+    """For this process and those that it starts. A stricter umask stays. Returns the previous one."""
+    before = os.umask(0o077)
+    os.umask(before | stat.S_IRWXO)
+    return before
+
+
+@contextmanager
+def writing_as_the_node(data_dir: Path) -> Iterator[None]:
+    """For commands that change the files of a stopped node. Root acts as their owner, because the node could not start with files of root."""
+    journal = data_dir / "journal"  # the directory itself may be a mount point that belongs to root
+    with ExitStack() as restore, ExitStack() as user:
+        restore.callback(os.umask, restrict_new_files())
+        if os.geteuid() == 0 and os.path.isdir(journal):
+            owner = journal.stat()
+            user.callback(os.setegid, os.getegid())
+            os.setegid(owner.st_gid)
+            user.callback(os.seteuid, 0)
+            os.seteuid(owner.st_uid)
+            if not os.access(data_dir.absolute(), os.W_OK | os.X_OK, effective_ids=True):
+                user.close()  # only root can reach it by this path, as with the volume of a container
+        yield
 
 
 def restrict_existing_files(config: NodeConfig) -> Iterator[str]:

@@ -10,6 +10,7 @@ import msgspec
 
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import Exit, StartError, explain
+from cli.file_modes import writing_as_the_node
 from wal.errors import DataDirectoryError, WalError
 
 if TYPE_CHECKING:
@@ -43,23 +44,24 @@ def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool
             raise DataDirectoryError(f"{directory} does not belong to a member of a cluster; use the data directory of a node that has its data")
         if identity.node_id != node_id:
             raise DataDirectoryError(f"{directory} belongs to node {identity.node_id}, not to node {node_id}; run this on node {node_id}")
-        store = WalStore.open(files, directory, WalSettings(segment_bytes=config.storage.segment_size_bytes), newest_timestamp)
-        try:
-            found = survey(store, SnapshotStore(files, str(config.storage.snapshot_dir), config.storage.snapshot_compression), node_id)
-            _check_members(wanted, node_id, found)
-            _describe(found, node_id)
-            if dry_run:
-                print("\nDry run: nothing was changed.")
-                return Exit.OK
-            _check_others_are_down(found, node_id)
-            if not (yes or _confirmed(node_id)):
-                print("Nothing was changed.")
-                return Exit.UNEXPECTED
-            recovered = as_recovered(identity)
-            identities.save(recovered)  # first: if the next step fails, the former nodes are refused already, and the command can be repeated
-            recover_alone(store, found, node_id, recovered.cluster_id)
-        finally:
-            store.close()
+        with writing_as_the_node(config.data_dir):
+            store = WalStore.open(files, directory, WalSettings(segment_bytes=config.storage.segment_size_bytes), newest_timestamp)
+            try:
+                found = survey(store, SnapshotStore(files, str(config.storage.snapshot_dir), config.storage.snapshot_compression), node_id)
+                _check_members(wanted, node_id, found)
+                _describe(found, node_id)
+                if dry_run:
+                    print("\nDry run: nothing was changed.")
+                    return Exit.OK
+                _check_others_are_down(found, node_id)
+                if not (yes or _confirmed(node_id)):
+                    print("Nothing was changed.")
+                    return Exit.UNEXPECTED
+                recovered = as_recovered(identity)
+                identities.save(recovered)  # first: if the next step fails, the former nodes are refused, and the command can be repeated
+                recover_alone(store, found, node_id, recovered.cluster_id)
+            finally:
+                store.close()
     except (WalError, OSError) as error:
         raise explain(error) or StartError(Exit.UNEXPECTED, str(error)) from error
     print(f"\nNode {node_id} is the only voter of its groups. Start it, then start the other nodes with empty data directories.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, explain
+from cli.file_modes import writing_as_the_node
 from wal.errors import DataDirectoryError, WalError
 
 
@@ -26,11 +27,12 @@ def run(settings: Settings, lost: int) -> int:
             )
         if identity.node_id == lost:
             raise DataDirectoryError(f"{directory} belongs to node {lost} itself; run this on a node that still has its data")
-        store = WalStore.open(files, directory, WalSettings(segment_bytes=config.storage.segment_size_bytes), newest_timestamp)
-        try:
-            outcomes = remove_lost_node(store, identity.node_id, lost)
-        finally:
-            store.close()
+        with writing_as_the_node(config.data_dir):
+            store = WalStore.open(files, directory, WalSettings(segment_bytes=config.storage.segment_size_bytes), newest_timestamp)
+            try:
+                outcomes = remove_lost_node(store, identity.node_id, lost)
+            finally:
+                store.close()
     except (WalError, OSError) as error:
         raise explain(error) or StartError(Exit.UNEXPECTED, str(error)) from error
     for outcome in outcomes:

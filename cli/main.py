@@ -103,6 +103,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     except StartError as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(error.code)
+    except PermissionError as error:
+        print(f"error: {error.filename or 'a file'}: {error.strerror}; run this as the user of the node, or as root", file=sys.stderr)
+        sys.exit(Exit.DATA_DIRECTORY)
     except BrokenPipeError:
         discard_output()
         sys.exit(Exit.UNEXPECTED)

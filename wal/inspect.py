@@ -273,6 +273,8 @@ def _count(found: PartitionStats, row: FrameInfo) -> None:
 def find_files(fs: FileSystem, path: str) -> list[str]:
     """All segment, index, journal, checkpoint, catalog and snapshot files at or below `path`, in order."""
     name = path.rpartition("/")[2]
+    if name == "lost+found":  # at the top of a mounted disk; only root can read it
+        return []
     numbered = any(number(name) is not None for number in (checkpoint_sequence, catalog_sequence, snapshot_index))
     if is_segment(path) or is_journal(path) or is_index(path) or numbered:
         return [path] if fs.exists(path) else []

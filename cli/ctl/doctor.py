@@ -57,8 +57,8 @@ def doctor(
         if runs_here(info):
             findings += [check_data_directory(info["paths"]["data"]), check_open_files(info["pid"]), check_clock(), _speed(info)]
         else:
-            elsewhere = f"node {info['node_id']} runs on another machine: its clock, disk and limits were not checked"
-            findings.append(Finding("machine", WARNING, elsewhere, "run kraft-ctl doctor there"))
+            elsewhere = f"node {info['node_id']} runs on another machine or as another user: its clock, disk and limits were not checked"
+            findings.append(Finding("machine", WARNING, elsewhere, "run kraft-ctl doctor there, as its user or root"))
     findings.sort(key=lambda one: (PROBLEM, WARNING, OK).index(one.level))
     problems = sum(one.level == PROBLEM for one in findings)
     text = [line for one in findings for line in _lines(one)]

@@ -77,7 +77,7 @@ def check_ports_of_stopped_node(config: NodeConfig) -> Iterator[Finding]:
 def check_data_directory(path: str) -> Finding:
     """Free space, and whether the file system keeps what is written."""
     place = Path(path)
-    while not place.exists():
+    while not os.path.exists(place) and place != place.parent:  # also if this user may not look
         place = place.parent
     if not os.access(place, os.W_OK):
         return Finding(
