@@ -18,7 +18,7 @@ from admin_api.answers import error
 from admin_api.local_token import PROOF, LocalToken
 from admin_api.server import SOCKET_CLIENT
 from broker.config import AdminConfig
-from broker.node.refused import Refused
+from broker.node.parts.refused import Refused
 
 TOKEN_PROTOCOL = "chronik.token."
 """Begins a WebSocket subprotocol with the token in base64url, without padding."""

@@ -1,7 +1,7 @@
 """WebSocket connections at /live. Checks their access, and passes them to a process of their own, which reads and filters the records.
 
-The process (`cli.live.process`) starts with the first connection. A connection is passed with its socket and the head of its request; then this node
-has nothing more to do with it.
+The process (`gateway.live.process`) starts with the first connection. A connection is passed with its socket and the head of its request; then this
+node has nothing more to do with it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from admin_api.answers import error
 from admin_api.local_token import LocalToken
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
-from broker.node.refused import Refused
+from broker.node.parts.refused import Refused
 from raft.address import host_of, join_address, split_address
 
 PATH = "/live"

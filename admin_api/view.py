@@ -1,4 +1,4 @@
-"""Interface between the admin server and the node. `broker.node.status` implements it.
+"""Interface between the admin server and the node. `broker.node.health.status` implements it.
 
 All methods are called on the loop thread, must not block, and return JSON types.
 """
@@ -15,7 +15,7 @@ Json = Mapping[str, Any]
 
 
 class ClusterUsers(Protocol):
-    """`broker.node.users` implements it and describes the methods. They raise `broker.node.refused.Refused`."""
+    """`broker.node.administration.users` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
     def listed(self) -> Sequence[Json]: ...
 
@@ -25,7 +25,7 @@ class ClusterUsers(Protocol):
 
 
 class DeletedTopics(Protocol):
-    """`broker.node.deleted_topics` implements it and describes the methods. They raise `broker.node.refused.Refused`."""
+    """`broker.node.administration.deleted_topics` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
     def listed(self) -> Sequence[Json]: ...
 
@@ -33,7 +33,7 @@ class DeletedTopics(Protocol):
 
 
 class ClusterOperations(Protocol):
-    """Changes. `broker.node.operations` implements it and describes the methods. They raise `broker.node.refused.Refused`."""
+    """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
     @property
     def deleted_topics(self) -> DeletedTopics: ...
@@ -63,7 +63,7 @@ class ClusterOperations(Protocol):
 
 
 class ClusterTasks(Protocol):
-    """Long work. `broker.node.movement` implements it and describes the methods. They raise `broker.node.refused.Refused`."""
+    """Long work. `broker.node.administration.movement` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
     async def decommission(self, node: int, dry_run: bool, plan: Sequence[Json] | None, at_a_time: int, bytes_per_second: int | None) -> Json: ...
 
@@ -83,7 +83,7 @@ class ClusterTasks(Protocol):
 
 
 class ClusterDiagnostics(Protocol):
-    """`broker.node.diagnostics` implements it and describes the methods. They raise `broker.node.refused.Refused`."""
+    """`broker.node.administration.diagnostics` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
     async def groups(self) -> Sequence[Json]: ...
 

@@ -13,8 +13,8 @@ from broker.version import VERSION
 from cli import collector
 from cli.exits import Exit, StartError
 from cli.pace import PacedFileSystem, paced
-from wal.faults import file_system
 from wal.system import die_first_without_memory, signal_when_parent_ends
+from wal.tools.faults import file_system
 
 NICENESS = 10
 """Clients come first, but the pass still gets a tenth of a busy processor."""

@@ -12,18 +12,18 @@ from typing import NamedTuple
 
 from broker.config import WORKER_STRIDE
 from broker.metadata.builder import ImageBuilder
-from broker.metadata.identity import IDENTITY_FILE, IdentityStore
 from broker.metadata.image import BrokerImage, MetadataImage
-from broker.metadata.machine import MetadataMachine
+from broker.metadata.joining.identity import IDENTITY_FILE, IdentityStore
+from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.records import decode_records
 from cli.worker_directories import directory
 from wal.api import AppliedState
-from wal.checkpoint import load_checkpoint
-from wal.contents import Place, Span, read_contents
+from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import META_TOPIC
 from wal.errors import DamageError, InvariantError, WalError
 from wal.filesystem import RealFileSystem
 from wal.snapshot import load_snapshot, snapshot_index
+from wal.tools.contents import Place, Span, read_contents
 
 _WORKER = re.compile(r"-worker-\d+$")
 _NEEDED = {"format": "format*", "journal": "journal/journal_*", "checkpoint": "checkpoint_*"}

@@ -1,4 +1,4 @@
-"""`chronik-server debug wal-*`: prints the results of `wal.inspect` as text or JSON, and sets the exit code. Read-only."""
+"""`chronik-server debug wal-*`: prints the results of `wal.tools.inspect` as text or JSON, and sets the exit code. Read-only."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from cli.sizes import size_text
 from cli.terminal import ONE_LINE, shown
 
 if TYPE_CHECKING:
-    from wal.contents import FrameInfo
+    from wal.tools.contents import FrameInfo
 
 FOLLOW_S = 1.0
 
 
 def plain(value: Any) -> Any:
-    """Convert a result of `wal.inspect` to JSON types."""
+    """Convert a result of `wal.tools.inspect` to JSON types."""
     if isinstance(value, Enum):
         return value.name.lower()
     if isinstance(value, Path):
@@ -56,7 +56,7 @@ class DumpOptions(NamedTuple):
 
 def dump(path: Path, output_format: str, options: DumpOptions = DumpOptions(), pause: Callable[[], None] = lambda: sleep(FOLLOW_S)) -> int:
     """Print the entries of the partitions that `path` means, one per line. Returns DAMAGE when a checksum is wrong."""
-    from wal import inspect
+    from wal.tools import inspect
 
     span, code = inspect.Span(*_span(options)), Exit.OK
     shown: inspect.Shown = {}
@@ -115,7 +115,7 @@ def _cell(value: Any) -> str:
 
 def verify(path: Path, output_format: str) -> int:
     """Verify all files below `path`. Returns DAMAGE when there is damage. A torn tail after a crash is reported, but is no damage."""
-    from wal import inspect
+    from wal.tools import inspect
 
     try:
         with progress_bar("verifying", "bytes") as progress:
@@ -137,7 +137,7 @@ def verify(path: Path, output_format: str) -> int:
 
 def stats(path: Path, output_format: str) -> int:
     """Print counts and sizes of the partitions that `path` means."""
-    from wal import inspect
+    from wal.tools import inspect
 
     try:
         row = plain(inspect.stats(path.absolute()))

@@ -26,13 +26,13 @@ class Members(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool) -> int:
     """Run the command and return the exit code. The node of this data directory must be stopped, because its lock is taken."""
-    from broker.metadata.identity import IdentityStore, as_recovered
+    from broker.metadata.joining.identity import IdentityStore, as_recovered
     from broker.records.reader import newest_timestamp
     from broker.replicas.forced_recovery import recover_alone, survey
     from wal.filesystem import RealFileSystem
+    from wal.logs.store import WalStore
     from wal.settings import WalSettings
     from wal.snapshot import SnapshotStore
-    from wal.store import WalStore
 
     wanted = _parse(members)
     config = node_config(settings)

@@ -10,12 +10,12 @@ from wal.errors import DataDirectoryError, WalError
 
 def run(settings: Settings, lost: int) -> int:
     """Run the command and return the exit code. The node of this data directory must be stopped, because its lock is taken."""
-    from broker.metadata.identity import IdentityStore
+    from broker.metadata.joining.identity import IdentityStore
     from broker.records.reader import newest_timestamp
     from broker.replicas.lost_node import remove_lost_node
     from wal.filesystem import RealFileSystem
+    from wal.logs.store import WalStore
     from wal.settings import WalSettings
-    from wal.store import WalStore
 
     config = node_config(settings)
     files, directory = RealFileSystem(), str(config.data_dir)

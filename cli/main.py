@@ -67,7 +67,7 @@ def _run(arguments: Sequence[str]) -> int:
 
         return compact.run(int(arguments[1]), arguments[2])
     if list(arguments) == ["live"]:
-        from cli.live import process
+        from gateway.live import process
 
         return process.run()
     simple = parse_simple_start(arguments)

@@ -13,9 +13,9 @@ from broker.records.reader import RecordError, read_batches
 from broker.settings import BROKER_SETTINGS, unknown_setting
 from raft.core.membership import MembershipFormatError, decode
 from raft.core.replica_id import node_of
-from wal.contents import FrameInfo
 from wal.entry import META_TOPIC_ID
 from wal.errors import WalError
+from wal.tools.contents import FrameInfo
 
 Row = dict[str, Any]
 HIDDEN = "[hidden]"

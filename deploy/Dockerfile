@@ -8,6 +8,8 @@ COPY raft raft
 COPY broker broker
 COPY admin_api admin_api
 COPY supervisor supervisor
+COPY client client
+COPY gateway gateway
 COPY cli cli
 # The C compiler is for the performance-critical modules. It does not get into the final image.
 RUN (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) || echo "no C compiler: the broker will run interpreted, and slower"; \

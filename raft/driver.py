@@ -30,7 +30,7 @@ from raft.sessions import Sessions
 from raft.wire import NodeIdentity
 from wal.api import GroupLog, WalStore
 from wal.entry import META_GROUP, Entry, GroupId
-from wal.recovery import VOTE_UNKNOWN
+from wal.journal.recovery import VOTE_UNKNOWN
 
 log = logging.getLogger("chronik_raft")
 

@@ -56,7 +56,7 @@ class NodeProcess:
         self.fault_file = directory / "faults.json"
 
     def faults(self, **what: int | bool | None) -> None:
-        """Set the disk faults of this node (`wal.faults`); without arguments remove them."""
+        """Set the disk faults of this node (`wal.tools.faults`); without arguments remove them."""
         temporary = self.fault_file.with_suffix(".new")
         temporary.write_text(json.dumps(what))
         temporary.replace(self.fault_file)

@@ -1,4 +1,4 @@
-"""Interface of the write-ahead log for the layers above. `wal.store.WalStore` and `wal.group_log.GroupLog` implement it.
+"""Interface of the write-ahead log for the layers above. `wal.logs.store.WalStore` and `wal.logs.group_log.GroupLog` implement it.
 
 Thread rules: everything here is called on the loop thread and only touches memory, except `Job.run` and `ReadJob.run`, which block and are
 called on a disk thread. A job's `complete` is called on the loop thread after `run` returned. At most one flush job and one background job are out
@@ -125,7 +125,7 @@ class ScanJob(Protocol):
         """Read a few MiB. Returns whether the scan has ended. Errors are those of `ReadJob`."""
 
     def order(self) -> bytes:
-        """Describe the work, for another process that does it instead of `step` (`wal.rewriting`)."""
+        """Describe the work, for another process that does it instead of `step` (`wal.segments.rewriting`)."""
 
     def close(self) -> None:
         """Close the files, also before the end."""
@@ -138,7 +138,7 @@ class RewriteJob(Protocol):
         """Do a few MiB of the work on a disk thread. Returns whether it is done. Raises DiskFullError, and the errors of `ReadJob`."""
 
     def order(self) -> bytes:
-        """Describe the work, for another process that does it instead of `step` (`wal.rewriting`)."""
+        """Describe the work, for another process that does it instead of `step` (`wal.segments.rewriting`)."""
 
     def check_log(self) -> None:
         """Raise FileNotFoundError when the log was deleted or replaced: its files may belong to another log now."""
@@ -248,7 +248,7 @@ class GroupLog(Protocol):
     def quarantine(self, reason: str) -> None:
         """Mark the log as damaged; durable with the next flush. Reason "" removes the mark, once the replica has its entries again.
 
-        A reason that begins with `wal.recovery.VOTE_UNKNOWN` means that a vote may be lost: the replica must rejoin under a new id.
+        A reason that begins with `wal.journal.recovery.VOTE_UNKNOWN` means that a vote may be lost: the replica must rejoin under a new id.
         """
 
     def memory_slice(self, low: int, max_bytes: int) -> list[Entry] | None:

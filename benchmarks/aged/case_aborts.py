@@ -11,7 +11,7 @@ from broker.protocol._generated.write_txn_markers import WritableTxnMarker, Writ
 from broker.records.batch import TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
 from chronik.testing import Cluster
-from cli.kafka.connection import Connection
+from client.connection import Connection
 
 _MARKERS = 50
 """In one request. The broker handles larger ones in parts, which is slower."""

@@ -27,8 +27,8 @@ from broker.records.builder import build_batch
 from broker.records.reader import Record, newest_timestamp
 from wal.entry import Entry, EntryKind, range_entry
 from wal.filesystem import RealFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
 
 TOPIC = "table"
 WRITES = 365 * 86_400 * 200

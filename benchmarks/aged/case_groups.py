@@ -13,7 +13,7 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from broker.protocol._generated.offset_commit import OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse
 from chronik.testing import Cluster
-from cli.kafka.connection import Connection
+from client.connection import Connection
 
 _VERSION = 2
 """Of OffsetCommit. It has a retention time."""

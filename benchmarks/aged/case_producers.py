@@ -11,7 +11,7 @@ from benchmarks.aged.history import AT_ONCE, TIMEOUT_S, TOPIC, compact, compare,
 from broker.protocol._generated.describe_producers import DescribeProducersRequest, DescribeProducersResponse, TopicRequest
 from broker.records.builder import build_batch
 from chronik.testing import Cluster
-from cli.kafka.connection import Connection
+from client.connection import Connection
 
 
 def _fill(cluster: Cluster, connection: Connection, rounds: int) -> None:

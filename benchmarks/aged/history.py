@@ -25,7 +25,7 @@ from broker.protocol._generated.produce import PartitionProduceData, ProduceRequ
 from broker.records.builder import build_batch
 from broker.records.reader import Record
 from chronik.testing import Cluster
-from cli.kafka.connection import Connection
+from client.connection import Connection
 
 FULL_AGE = 1_000_000
 LIVE = 20_000

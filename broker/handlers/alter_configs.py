@@ -8,7 +8,7 @@ from __future__ import annotations
 from broker.handlers.altering import Alteration, alter
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
-from broker.metadata.operations import ConfigOp
+from broker.metadata.operations.operations import ConfigOp
 from broker.network.request import Request, Route
 from broker.protocol._generated.alter_configs import AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse
 

@@ -6,8 +6,8 @@ import logging
 from collections.abc import Callable, Mapping
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.acl_operations import acls_are_enforced, cluster_settings, super_users
 from broker.metadata.image import MetadataImage
+from broker.metadata.operations.acls import acls_are_enforced, cluster_settings, super_users
 from broker.network.request import ClientConnection
 from broker.network.stats import NetworkStats
 from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource, Rights, Rules

@@ -7,9 +7,9 @@ from typing import NamedTuple, Protocol
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.transactions.service import TransactionService
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
+from broker.metadata.operations.controller import Controller
 from broker.partition.api import Partitions
 from broker.settings import StaticSettings
 from raft.api import Clock

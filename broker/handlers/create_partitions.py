@@ -12,8 +12,8 @@ from broker.errors import ErrorCode, KafkaError
 from broker.handlers.leaders_wait import wait_for_leaders
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
-from broker.metadata.controller import TopicResult
-from broker.metadata.topic_operations import check_partition_count
+from broker.metadata.operations.controller import TopicResult
+from broker.metadata.operations.topics import check_partition_count
 from broker.network.request import Request, Route
 from broker.protocol._generated.create_partitions import (
     CreatePartitionsRequest,

@@ -13,8 +13,8 @@ from broker.handlers.leaders_wait import wait_for_leaders
 from broker.handlers.routes import typed_route
 from broker.handlers.services import ZERO_ID, Services
 from broker.handlers.topic_settings import DescribedSetting, SettingsView
-from broker.metadata.controller import TopicResult
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.controller import TopicResult
+from broker.metadata.operations.operations import NewTopic
 from broker.network.request import Request, Route
 from broker.protocol._generated.create_topics import (
     CreatableTopic,

@@ -6,7 +6,7 @@ from broker.errors import KafkaError
 from broker.handlers.describe_acls import check_active, checked_filter
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
-from broker.metadata.draft import ItemResult
+from broker.metadata.operations.draft import ItemResult
 from broker.network.request import Request, Route
 from broker.protocol._generated.delete_acls import (
     DeleteAclsFilterResult,

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from broker.errors import ErrorCode
 from broker.handlers.routes import typed_route
 from broker.handlers.services import ZERO_ID, Services
-from broker.metadata.controller import TopicResult
 from broker.metadata.image import TopicImage
+from broker.metadata.operations.controller import TopicResult
 from broker.network.request import Request, Route
 from broker.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
 

@@ -15,8 +15,8 @@ from broker.errors import ErrorCode, KafkaError
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
 from broker.handlers.turns import STARTED_PER_TURN
-from broker.metadata.controller import sleep
 from broker.metadata.image import PartitionImage
+from broker.metadata.operations.controller import sleep
 from broker.network.request import Request, Route
 from broker.protocol._generated.elect_leaders import (
     ElectLeadersRequest,

@@ -17,7 +17,7 @@ from broker.handlers.broker import Broker
 from broker.handlers.isolation import is_cut_off
 from broker.handlers.routes import typed_route
 from broker.handlers.services import Services
-from broker.metadata.controller import sleep
+from broker.metadata.operations.controller import sleep
 from broker.network.request import Request, Route
 from broker.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from wal.entry import GroupId

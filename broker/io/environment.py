@@ -16,9 +16,9 @@ from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
 from raft.api import Clock, Disk
 from wal import system
-from wal.faults import file_system
 from wal.filesystem import FileSystem
 from wal.settings import WalSettings
+from wal.tools.faults import file_system
 
 
 class LocalDisk(Disk, Protocol):

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.transactions.service import TransactionService
 from broker.io.clock import wall_time_ms
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.machine import MetadataMachine
-from broker.node.administration import Administration
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.machine import MetadataMachine
+from broker.node.administration.kafka_requests import Administration
 from broker.replicas.table import Replicas
 from broker.settings import StaticSettings
 from broker.settings.live import LiveSettings

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.membership import MetaMembers
-from broker.metadata.operations import NODE_ID_MAX, removed_broker_text, wiped_directory_text
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.operations import NODE_ID_MAX, removed_broker_text, wiped_directory_text
+from broker.metadata.replication.membership import MetaMembers
 from raft.core.core import Role
 from raft.core.message import Message
 from raft.core.replica_id import NO_NODE, node_of

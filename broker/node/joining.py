@@ -12,12 +12,10 @@ import msgspec
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.addresses import AddressBook
 from broker.metadata.advertised import own_address
-from broker.metadata.bootstrap import Member as MetaMember
-from broker.metadata.controller import METHOD_SUBMIT
-from broker.metadata.group import why_unusable
-from broker.metadata.identity import Identity, as_member, as_retired
 from broker.metadata.image import MetadataImage
-from broker.metadata.joiner import (
+from broker.metadata.joining.bootstrap import Member as MetaMember
+from broker.metadata.joining.identity import Identity, as_member, as_retired
+from broker.metadata.joining.joiner import (
     METHOD_INFO,
     METHOD_JOIN,
     BootstrapResult,
@@ -28,11 +26,13 @@ from broker.metadata.joiner import (
     watch_registration,
 )
 from broker.metadata.levels import FEATURE_LEVEL
-from broker.metadata.membership import own_replica
-from broker.metadata.operations import REFUSALS, RegisterBroker, registration_error
-from broker.node.base import NodeBase
-from broker.node.member import Member
-from broker.node.progress import Progress
+from broker.metadata.operations.controller import METHOD_SUBMIT
+from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error
+from broker.metadata.replication.group import why_unusable
+from broker.metadata.replication.membership import own_replica
+from broker.node.parts.base import NodeBase
+from broker.node.parts.member import Member
+from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.repair import KeepFiles
 from raft.core.membership import encode, simple

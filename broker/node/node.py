@@ -20,31 +20,31 @@ from broker.metadata.image import MetadataImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener
-from broker.node.administration import Administration
-from broker.node.base import NodeBase, number
+from broker.node.administration.deleted_topics import DeletedTopics
+from broker.node.administration.diagnostics import Diagnostics
+from broker.node.administration.internal_replicas import InternalReplicas
+from broker.node.administration.kafka_requests import Administration
+from broker.node.administration.movement import Movement
+from broker.node.administration.operations import Operations
+from broker.node.administration.quorum import Quorum
+from broker.node.administration.spreading import Spreading
+from broker.node.administration.task_runner import TaskRunner
 from broker.node.broker import ServingBroker
-from broker.node.deleted_topics import DeletedTopics
-from broker.node.diagnostics import Diagnostics
-from broker.node.exposure import PortWarnings
-from broker.node.health import Health
+from broker.node.health.exposure import PortWarnings
+from broker.node.health.health import Health
+from broker.node.health.replacement import Replacement
+from broker.node.health.setting_warnings import SettingWarnings
+from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
-from broker.node.internal_replicas import InternalReplicas
 from broker.node.joining import Joining
-from broker.node.member import Member
-from broker.node.movement import Movement
 from broker.node.older_copy import check_not_older, serve_remembered
-from broker.node.operations import Operations
-from broker.node.progress import Progress
-from broker.node.quorum import Quorum
-from broker.node.refused import Refused
-from broker.node.replacement import Replacement
-from broker.node.setting_warnings import SettingWarnings
-from broker.node.spreading import Spreading
-from broker.node.status import NodeView
-from broker.node.task_runner import TaskRunner
+from broker.node.parts.base import NodeBase, number
+from broker.node.parts.member import Member
+from broker.node.parts.progress import Progress
+from broker.node.parts.refused import Refused
 from broker.replicas.housekeeping import Housekeeping
 from broker.replicas.loads import Loads
-from wal.store import WalStore
+from wal.logs.store import WalStore
 
 log = logging.getLogger("chronik_server")
 

@@ -11,9 +11,9 @@ import asyncio
 
 import msgspec
 
-from broker.metadata.identity import as_retired
-from broker.node.base import NodeBase
-from broker.node.neighbours import Neighbours
+from broker.metadata.joining.identity import as_retired
+from broker.node.health.neighbours import Neighbours
+from broker.node.parts.base import NodeBase
 from wal.errors import DataDirectoryError
 
 METHOD_REMEMBERED = "node.remembered"

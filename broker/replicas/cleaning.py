@@ -19,7 +19,7 @@ from broker.partition.partition import Partition
 from broker.settings import int_setting
 from raft.api import Clock
 from wal.entry import GroupId
-from wal.rewriting import STEP_BYTES
+from wal.segments.rewriting import STEP_BYTES
 
 log = logging.getLogger("chronik_cluster")
 

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.builder import RESOURCE_TOPIC
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
-from broker.metadata.operations import ConfigOp
-from wal.converted import read_converted, remove_converted
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.operations import ConfigOp
 from wal.filesystem import FileSystem
+from wal.logs.converted import read_converted, remove_converted
 
 log = logging.getLogger("chronik_cluster")
 

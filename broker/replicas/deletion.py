@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from broker.errors import KafkaError
 from broker.io.tasks import Tasks
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
+from broker.metadata.operations.controller import Controller
 from broker.replicas.table import Replicas
 
 log = logging.getLogger("chronik_cluster")

@@ -11,18 +11,18 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.membership import own_replica
+from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.records import BrokerUnregistered, ClusterCreated, PartitionsLost, ProducerIdBlock, Record, ReplicaGeneration
-from broker.metadata.snapshots import newest_usable
+from broker.metadata.replication.membership import own_replica
+from broker.metadata.replication.snapshots import newest_usable
 from broker.replicas.lost_node import flush, lead_alone, possible_configurations
 from raft.core.membership import decode
 from raft.core.replica_id import generation_of, node_of
 from wal.api import AppliedState, GroupLog
 from wal.entry import META_GROUP, GroupId
 from wal.errors import DamageError
+from wal.logs.store import WalStore
 from wal.snapshot import SnapshotStore
-from wal.store import WalStore
 
 TERMS_AHEAD = 1 << 16
 PRODUCER_IDS_AHEAD = 1 << 32

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.metadata.reconciler import GroupView
+from broker.metadata.planning.reconciler import GroupView
 from raft.api import Lane
 from raft.core.replica_id import node_of
 from raft.driver import Driver

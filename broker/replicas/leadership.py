@@ -15,7 +15,7 @@ from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.reconciler import ChangeMembers, Displaced, Reconciler, Step, TransferLeader, displaced
+from broker.metadata.planning.reconciler import ChangeMembers, Displaced, Reconciler, Step, TransferLeader, displaced
 from broker.replicas.group_views import alive_nodes, view_of
 from raft.core.replica_id import node_of
 from raft.driver import Driver

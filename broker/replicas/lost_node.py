@@ -19,7 +19,7 @@ from raft.core.membership import Membership, decode, encode, simple
 from raft.core.replica_id import node_of
 from wal.api import GroupLog
 from wal.entry import META_GROUP, Entry, EntryKind
-from wal.store import WalStore
+from wal.logs.store import WalStore
 
 
 class Outcome(NamedTuple):

@@ -8,15 +8,15 @@ from dataclasses import dataclass
 
 from broker.errors import KafkaError
 from broker.io.tasks import Tasks
-from broker.metadata.controller import INTERNAL_TIMEOUT_MS, Controller
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RANGES
-from broker.metadata.operations import UseRanges
+from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
+from broker.metadata.operations.operations import UseRanges
 from broker.partition.partition import Partition
 from raft.api import Disk
-from wal.directory import mark_for_ranges
 from wal.entry import Entry
-from wal.store import WalStore
+from wal.logs.directory import mark_for_ranges
+from wal.logs.store import WalStore
 
 log = logging.getLogger("chronik_cluster")
 

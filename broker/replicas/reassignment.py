@@ -17,9 +17,9 @@ from typing import NamedTuple
 from broker.errors import KafkaError
 from broker.io.links import Links
 from broker.io.tasks import Tasks
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
-from broker.metadata.reconciler import plan_partition
+from broker.metadata.operations.controller import Controller
+from broker.metadata.planning.reconciler import plan_partition
 from broker.replicas.group_views import alive_nodes, view_of
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas

@@ -16,15 +16,15 @@ from collections.abc import Callable
 from broker.errors import KafkaError
 from broker.io.links import Links
 from broker.io.tasks import Tasks
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
+from broker.metadata.operations.controller import Controller
 from broker.replicas.reassignment import METHOD_IS_MEMBER
 from broker.replicas.table import Replicas
 from raft.api import Disk
 from raft.core.replica_id import generation_of, replica_of
 from raft.group import RaftGroup
 from wal.entry import Entry, GroupId
-from wal.segment import parse_segment_name
+from wal.segments.segment import parse_segment_name
 
 log = logging.getLogger("chronik_cluster")
 

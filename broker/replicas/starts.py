@@ -13,8 +13,8 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from broker.metadata.group import SendSnapshot
-from broker.metadata.snapshots import SnapshotFiles
+from broker.metadata.replication.group import SendSnapshot
+from broker.metadata.replication.snapshots import SnapshotFiles
 from broker.partition.state import without_aborted
 from raft.core.membership import decode, encode
 from raft.core.replica_id import node_of

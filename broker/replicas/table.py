@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import NO_LEADER, LeaderTable
-from broker.metadata.membership import first_membership, own_replica
+from broker.metadata.replication.membership import first_membership, own_replica
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
 from broker.replicas.group_views import alive_nodes

@@ -39,7 +39,7 @@ def list_acls(
 ) -> Answer:
     """List ACLs."""
     from broker.security.acls import AclFilter, Operation, Pattern, Permission, Resource
-    from cli.kafka import acls
+    from client import acls
 
     if topic is not None and group is not None:
         raise usage("give --topic or --group, not both")
@@ -70,7 +70,7 @@ def add(
 
     For example: kraft-ctl acl add ann --consumer --topic orders --group billing
     """
-    from cli.kafka import acls
+    from client import acls
 
     names = {"topic": topic, "group": group, "transactional-id": transactional_id, "cluster": ["kafka-cluster"] if cluster else None}
     wanted = _acls(principal, names, prefix, operation, {"producer": producer, "consumer": consumer}, deny, host)
@@ -98,7 +98,7 @@ def remove(
 ) -> Answer:
     """Remove ACLs: repeat the flags that added them, or use --all."""
     from broker.security.acls import AclFilter, Operation, Pattern, Permission, Resource
-    from cli.kafka import acls
+    from client import acls
 
     names = {"topic": topic, "group": group, "transactional-id": transactional_id, "cluster": ["kafka-cluster"] if cluster else None}
     if everything:

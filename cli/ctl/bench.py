@@ -29,7 +29,7 @@ def bench(
     Sends one request at a time and waits for its acknowledgement by all in-sync replicas. This shows the latency, not the maximum throughput.
     """
     from broker.records.reader import Record
-    from cli.kafka.producer import Producer
+    from client.producer import Producer
 
     times = []
     with session.kafka() as client:

@@ -22,8 +22,8 @@ from cli.values.text import bare
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
-    from cli.kafka.client import Client
-    from cli.kafka.login import Access
+    from client.client import Client
+    from client.login import Access
 
 LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
 """The nodes of `chronik-server dev`; the first one alone is the default port of any broker."""
@@ -121,7 +121,7 @@ class Session:
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
         from cli.ctl.access import access_of
-        from cli.kafka.client import Client
+        from client.client import Client
 
         servers = addresses_of(self._servers, "servers")
         if any(one.tls for one in servers) and not self._access.get("tls_ca"):

@@ -33,11 +33,11 @@ def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
             return []
         with session_of({**flags, "timeout_s": TIMEOUT_S}).kafka() as client:
             if kind == "topic":
-                from cli.kafka.topics import list_topics
+                from client.topics import list_topics
 
                 rows = list_topics(client, internal=incomplete.startswith("_"))
             else:
-                from cli.kafka.groups import all_groups
+                from client.groups import all_groups
 
                 rows, _ = all_groups(client)
         return [name for row in rows if (name := str(row[kind])).startswith(incomplete)]

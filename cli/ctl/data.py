@@ -21,7 +21,7 @@ from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
     from cli.ctl.records import Line, LineParser
-    from cli.kafka.consumer import Found, Reader
+    from client.consumer import Found, Reader
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False, autocompletion=complete.topics)]
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -54,7 +54,7 @@ def produce(
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
     from cli.ctl.records import LineParser, partition_for
-    from cli.kafka.producer import Producer
+    from client.producer import Producer
 
     @cache
     def warn(text: str) -> None:
@@ -124,7 +124,7 @@ def consume(
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:
         raise usage(f"--show does not know '{unknown[0]}'; its fields are {', '.join(FIELDS)}")
-    from cli.kafka.consumer import Reader
+    from client.consumer import Reader
 
     with session.kafka() as client:
         numbers = sorted(one.partition_index for one in client.topic(topic).partitions)
@@ -132,7 +132,7 @@ def consume(
         offsets = reader.first if from_offset is None else dict.fromkeys(reader.first, from_offset)
         if from_time is not None:
             from cli.ctl.times import local_now, parse_time
-            from cli.kafka.offsets import offsets_from_time
+            from client.offsets import offsets_from_time
 
             places = [(topic, number) for number in reader.first]
             offsets = {number: offset for (_, number), offset in offsets_from_time(client, places, parse_time(from_time, local_now())).items()}

@@ -15,9 +15,9 @@ from broker.protocol._generated.metadata import MetadataRequest, MetadataRespons
 from broker.protocol.errors import ProtocolError
 from cli.ctl.exits import CommandError
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
-from cli.kafka.connection import Connection, UnsupportedApiError
-from cli.kafka.errors import RefusedError, UnreachableError
-from cli.kafka.login import Access
+from client.connection import Connection, UnsupportedApiError
+from client.errors import RefusedError, UnreachableError
+from client.login import Access
 from raft.address import host_of, is_loopback, is_wildcard, join_address
 
 CHECK = "advertised"

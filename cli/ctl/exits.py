@@ -45,11 +45,11 @@ def explain(error: Exception) -> CommandError | None:
         return error
     if isinstance(error, OSError) and error.filename is not None:
         return usage(f"{error.filename}: {error.strerror}")
-    if "cli.kafka.errors" not in sys.modules:
+    if "client.errors" not in sys.modules:
         return None  # the client was not used, and is slow to import
     from broker.protocol.errors import ProtocolError
-    from cli.kafka.connection import UnsupportedApiError
-    from cli.kafka.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+    from client.connection import UnsupportedApiError
+    from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
 
     if isinstance(error, UnreachableError):
         return CommandError(Exit.UNREACHABLE, str(error))

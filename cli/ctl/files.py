@@ -35,7 +35,7 @@ def verify_data(
     from cli import completeness
     from cli.debug import plain
     from cli.sizes import size_text
-    from wal import inspect
+    from wal.tools import inspect
 
     with progress_bar("verifying", "bytes") as progress:
         report = inspect.verify(path, progress)

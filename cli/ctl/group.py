@@ -13,8 +13,8 @@ from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
 if TYPE_CHECKING:
-    from cli.kafka.client import Client
-    from cli.kafka.offsets import Place
+    from client.client import Client
+    from client.offsets import Place
 
 app = typer.Typer(help="Manage consumer groups and offsets.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -38,7 +38,7 @@ RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_of
 @command(app, "list", (WATCH, *KAFKA))
 def list_groups(session: Session) -> Answer:
     """List all groups."""
-    from cli.kafka import groups
+    from client import groups
 
     with session.kafka() as client:
         rows, silent = groups.all_groups(client)
@@ -53,7 +53,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     BEHIND is the age of the oldest unread record. For STATUS see `kraft-ctl lag --help`. Both need the admin API of a Chronik cluster.
     """
-    from cli.kafka import groups
+    from client import groups
 
     with session.kafka() as client:
         row = groups.describe(client, name)
@@ -97,7 +97,7 @@ def reset(
     given = [(way, value) for way, value in ways.items() if value is not None]
     if len(given) != 1:
         raise usage("choose one of --to-earliest, --to-latest, --to-time, --to-offset and --by")
-    from cli.kafka import groups
+    from client import groups
 
     with session.kafka() as client:
         current, state = _current(client, name, topic)
@@ -116,8 +116,8 @@ def reset(
 
 def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[Place, int | None], str]:
     """(committed offsets of the chosen partitions, state of the group)."""
-    from cli.kafka import groups
-    from cli.kafka.errors import RefusedError
+    from client import groups
+    from client.errors import RefusedError
 
     try:
         described = groups.describe(client, name)
@@ -144,7 +144,7 @@ def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[
 def _new_offsets(client: Client, current: dict[Place, int | None], way: str, value: Any) -> dict[Place, int]:
     """The new offset of each partition, within what the partition has."""
     from cli.ctl.times import local_now, parse_time
-    from cli.kafka.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
+    from client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 
     if way == "time":
         return offsets_from_time(client, current, parse_time(value, local_now()))
@@ -167,7 +167,7 @@ def delete(session: Session, name: Name, yes: Annotated[bool, typer.Option("--ye
 
     Its consumers must be stopped.
     """
-    from cli.kafka import groups
+    from client import groups
 
     with session.kafka() as client:
         session.confirm(f"Delete group {name} with its offsets?", yes)

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from broker.metadata.redundancy import SAFE_REPLICAS, count_nodes, survives_a_loss, widened
+from broker.metadata.planning.redundancy import SAFE_REPLICAS, count_nodes, survives_a_loss, widened
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.findings import WARNING, Finding
 from cli.ctl.output import counted

@@ -45,7 +45,7 @@ def list_topics(
     if deleted:
         rows = session.admin().get("/admin/topics/deleted")
         return Answer(rows, table(rows, DELETED) if rows else ["no topic can be restored"])
-    from cli.kafka import topics
+    from client import topics
 
     with session.kafka() as client:
         rows = topics.list_topics(client, internal)
@@ -58,7 +58,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     Groups are those with committed offsets of the topic, with their lag.
     """
-    from cli.kafka import groups, topics
+    from client import groups, topics
 
     with session.kafka() as client:
         topic = client.topic(name)
@@ -89,9 +89,9 @@ def create(
 ) -> Answer:
     """Create a topic. Returns when its partitions have leaders."""
     settings = pairs(config, "--config")
-    from broker.metadata.redundancy import SAFE_REPLICAS
+    from broker.metadata.planning.redundancy import SAFE_REPLICAS
     from cli.ctl import redundancy
-    from cli.kafka import topics
+    from client import topics
 
     with session.kafka() as client:
         row = topics.create(client, name, partitions or -1, replicas or -1, settings)
@@ -112,7 +112,7 @@ def alter(
     settings = pairs(config, "--config")
     if partitions is None and not settings and not unset:
         raise usage("nothing to change; use --partitions, --config or --unset")
-    from cli.kafka import topics
+    from client import topics
 
     with session.kafka() as client:
         client.topic(name)
@@ -135,7 +135,7 @@ def delete(
 
     `topic list --deleted` shows which ones can be restored, and for how long.
     """
-    from cli.kafka import topics
+    from client import topics
 
     with session.kafka() as client:
         for name in names:

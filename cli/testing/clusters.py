@@ -199,7 +199,7 @@ class Cluster:
             node.request(faults=list(self._faults.values()))
 
     def fail_disk(self, nodes: Iterable[Node], **how: Any) -> None:
-        """Set the disk faults of `nodes` (`how`: see `wal.faults`). fsync is always skipped: test data need not survive a power failure."""
+        """Set the disk faults of `nodes` (`how`: see `wal.tools.faults`). fsync is always skipped: test data need not survive a power failure."""
         for node in nodes:
             temporary = node.disk_faults.with_suffix(".new")
             temporary.write_text(json.dumps({"skip_fsync": True, **how}))

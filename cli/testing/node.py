@@ -26,9 +26,9 @@ from cli.config import Settings
 from cli.exits import Exit
 from cli.start import run
 from cli.testing.faults import Fault, RequestFaults
-from wal.faults import ENVIRONMENT as DISK_FAULTS
-from wal.store import WalStore
+from wal.logs.store import WalStore
 from wal.system import signal_when_parent_ends
+from wal.tools.faults import ENVIRONMENT as DISK_FAULTS
 
 _DESCRIPTORS_MAX = 4096
 
@@ -73,7 +73,7 @@ class Commands:
 
 
 def run_forked_node(control: socket.socket, log: Path, settings: Settings, faults: list[Fault], disk: Path) -> NoReturn:
-    """Run a node in this forked process and exit with its code. `disk`: the file with its disk faults (`wal.faults`)."""
+    """Run a node in this forked process and exit with its code. `disk`: the file with its disk faults (`wal.tools.faults`)."""
     code: int = Exit.UNEXPECTED
     signal_when_parent_ends(signal.SIGKILL)
     try:

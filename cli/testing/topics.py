@@ -10,9 +10,9 @@ from broker.errors import ErrorCode
 from broker.protocol._generated import create_topics, fetch, find_coordinator, list_offsets, metadata, offset_fetch, produce
 from broker.records.builder import build_batch
 from broker.records.reader import Record
-from cli.kafka.committed import committed_records
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
 from cli.testing.kafka_client import KafkaClient
+from client.committed import committed_records
 
 SECONDS = 10.0
 PAUSE_S = 0.01

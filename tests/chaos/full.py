@@ -2,7 +2,7 @@
 
 Meanwhile reads and consumer groups must go on, and producers get an error that they retry. With one full disk the other nodes take over its
 partitions. Writing must resume within 5 s. Afterwards every record is checked, and no file may be left over. Uses small real disks; without
-root or loop devices, the nodes only believe that their disks are full (`wal.faults`).
+root or loop devices, the nodes only believe that their disks are full (`wal.tools.faults`).
 """
 
 from __future__ import annotations

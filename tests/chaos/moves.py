@@ -28,7 +28,7 @@ from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 from kafka.errors import ReassignmentInProgressError
 
-from broker.metadata.operations import UnregisterBroker
+from broker.metadata.operations.operations import UnregisterBroker
 from broker.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
@@ -39,7 +39,7 @@ from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
 from tests.wire import Wire
 from wal.entry import META_TOPIC
 from wal.filesystem import RealFileSystem
-from wal.segment import read_segment_header
+from wal.segments.segment import read_segment_header
 
 NODES = 4
 TOPICS = ("moved", "remade", "both")

@@ -26,7 +26,7 @@ from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.protocol._generated import list_offsets
-from cli.kafka.connection import Connection
+from client.connection import Connection
 from tests.chaos import namespaces
 from tests.chaos.history import check
 from tests.chaos.namespaces import CLIENT, Cuts

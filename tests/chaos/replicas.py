@@ -7,8 +7,8 @@ from pathlib import Path
 from zlib import crc32
 
 from broker.records.reader import read_batches
-from wal.contents import Place, Span, read_contents
 from wal.filesystem import RealFileSystem
+from wal.tools.contents import Place, Span, read_contents
 
 Records = dict[int, tuple[int, int, int]]
 """By offset: index, term, and a checksum of key and value."""

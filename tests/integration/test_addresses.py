@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from benchmarks.ports import free_ports
-from cli.kafka.client import Client
+from client.client import Client
 from tests.processes import ProcessCluster
 
 

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.ports import free_ports
-from broker.metadata.operations import UnregisterBroker
+from broker.metadata.operations.operations import UnregisterBroker
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.integration.test_membership import exit_of, leader_of_metadata, partition, submit
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until

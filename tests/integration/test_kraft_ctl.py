@@ -17,8 +17,8 @@ from typer.testing import CliRunner
 
 from cli.ctl.app import app
 from cli.ctl.exits import Exit
-from cli.kafka.client import Client, parse_servers
-from cli.kafka.consumer import Reader
+from client.client import Client, parse_servers
+from client.consumer import Reader
 from tests.processes import ROOT, ProcessCluster, wait_until
 
 PROGRAM = [sys.executable, "-P", str(ROOT / "chronik" / "ctl.py")]

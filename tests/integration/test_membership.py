@@ -16,8 +16,8 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.metadata.controller import METHOD_SUBMIT, SubmitRequest, SubmitResponse
-from broker.metadata.operations import Operation, UnregisterBroker
+from broker.metadata.operations.controller import METHOD_SUBMIT, SubmitRequest, SubmitResponse
+from broker.metadata.operations.operations import Operation, UnregisterBroker
 from raft.transport import chronik_cluster_pb2 as cluster_pb
 from raft.transport.options import CALL_METHOD
 from tests.integration.support import lead_again

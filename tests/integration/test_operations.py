@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from broker.metadata.reconciler import REBALANCE_AFTER_MS
+from broker.metadata.planning.reconciler import REBALANCE_AFTER_MS
 from tests.integration.support import consume, make_topic, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 

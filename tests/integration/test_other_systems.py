@@ -10,8 +10,8 @@ import urllib.request
 import psutil
 import pytest
 
-from cli.kafka import topics
-from cli.kafka.client import Client
+from client import topics
+from client.client import Client
 from tests.integration.test_lifecycle import Dev, alive
 from tests.processes import ROOT, wait_until
 

@@ -23,8 +23,8 @@ from confluent_kafka.admin import (
 )
 
 from chronik.testing import Cluster
-from cli.kafka.client import Client, parse_servers
-from cli.kafka.topics import ALL_BROKERS, change_settings
+from client.client import Client, parse_servers
+from client.topics import ALL_BROKERS, change_settings
 from tests.integration.test_live import ask, feed
 from tests.processes import ProcessCluster, wait_until
 

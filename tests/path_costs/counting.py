@@ -21,7 +21,7 @@ from typing import Any
 
 ROOT = Path(__file__).parent.parent.parent
 PACKAGES = ("wal", "raft", "broker")
-STAND_INS = ("wal/memory_filesystem.py",)
+STAND_INS = ("wal/tools/memory_filesystem.py",)
 """Modules of the packages that replace the disk, so their costs are not ours."""
 INLINED_LATER = frozenset(("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>"))
 """These are calls in some versions of Python, but not in others."""

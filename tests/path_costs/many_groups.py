@@ -31,9 +31,9 @@ from raft.group import RaftGroup
 from raft.wire import LeaderNews, NodeIdentity
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Entry, EntryKind, GroupId, group_id
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 NODES = (1, 2, 3)
 CLUSTER_ID = b"many-groups-of-1"

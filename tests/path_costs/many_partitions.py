@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from broker.config import NodeConfig
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.operations import NewTopic
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
 from tests.simulation.whole.process import Process

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from admin_api.metrics import MetricsText
-from broker.node.consumer_lag import GroupLag, PartitionLag
+from broker.node.parts.consumer_lag import GroupLag, PartitionLag
 from tests.path_costs.many_partitions import Nodes
 
 

@@ -25,9 +25,9 @@ from tests.clock import ManualClock
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.fakes import World as HandlerWorld
 from wal.entry import GroupId, group_id
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 NODES = (1, 2, 3)
 CLUSTER_ID = b"path-costs-of-us"

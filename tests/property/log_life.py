@@ -22,7 +22,7 @@ from tests.unit.replicas.test_cleaning import GROUP, Node
 from tests.unit.wal.helpers import settle
 from wal.api import AppliedState
 from wal.entry import Entry
-from wal.memory_filesystem import Keep, MemoryFileSystem
+from wal.tools.memory_filesystem import Keep, MemoryFileSystem
 
 HOUR = 3_600_000
 TRANSACTIONAL = (4, 5)

@@ -7,11 +7,11 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.metadata import operations as o
-from broker.metadata.assignment import BrokerLoad, place
 from broker.metadata.image import BrokerImage
 from broker.metadata.levels import FEATURE_LEVEL
-from broker.metadata.machine import MetadataMachine
+from broker.metadata.operations import operations as o
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.planning.assignment import BrokerLoad, place
 from broker.metadata.records import CredentialChanged, PartitionMove, decode_records, encode_records
 from broker.security.acls import Acl, AclFilter
 from broker.security.credentials import SHA_256, SHA_512, Credential

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.metadata.image import MetadataImage
-from broker.metadata.reconciler import ChangeMembers, GroupView, Step, TransferLeader, plan_meta, plan_partition
+from broker.metadata.planning.reconciler import ChangeMembers, GroupView, Step, TransferLeader, plan_meta, plan_partition
 from broker.metadata.records import BrokerRegistered, BrokerUnregistered, PartitionSpec, ReplicasAssigned, TopicCreated
 from raft.core.replica_id import node_of, replica_of
 from tests.unit.metadata.support import brokers, image_of, topic_id

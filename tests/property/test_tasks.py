@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.errors import ErrorCode
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.operations import BeginMoves, CancelTask, ConfirmRemovals, EndTask, LimitTask, StartTask, UnregisterBroker
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.operations import BeginMoves, CancelTask, ConfirmRemovals, EndTask, LimitTask, StartTask, UnregisterBroker
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import DECOMMISSION, DONE, FAILED, REBALANCE, REPLACE, RESTART, RUNNING, progress_of
 from tests.unit.metadata.support import Replica

@@ -11,14 +11,14 @@ from crc32c import crc32c
 
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from wal.api import AppliedState
-from wal.checkpoint import load_checkpoint
+from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
-from wal.memory_filesystem import Keep, MemoryFileSystem
-from wal.recovery import scan_file
-from wal.segment import segment_name
+from wal.journal.recovery import scan_file
+from wal.logs.store import WalStore
+from wal.segments.segment import segment_name
 from wal.settings import BLOCK_BYTES, WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import Keep, MemoryFileSystem
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,

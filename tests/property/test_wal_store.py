@@ -14,9 +14,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
 from wal.errors import TemporaryError
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES, WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,
@@ -464,7 +464,7 @@ def test_any_schedule_keeps_what_was_flushed(seed: int) -> None:
 
 
 def test_any_schedule_keeps_a_log_of_many_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wal.rewriting.STEP_BYTES", 1)
+    monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     assert sum(run_schedule(seed, 250, MANY_SEGMENTS).merged for seed in range(30)) > 20
 
 

@@ -28,10 +28,10 @@ from tests.simulation.whole.cluster import WHOLE, WholeCluster
 from tests.simulation.workload import REPLICATION, Replication, Workload
 from tests.simulation.world import SimNetwork
 from tests.strict import strict_coordinators
-from wal import rewriting
 from wal.entry import META_GROUP, META_TOPIC, Entry, GroupId
 from wal.errors import DamageError, WalError, check
-from wal.segment import SegmentReader, read_entries, read_start_state, segment_name
+from wal.segments import rewriting
+from wal.segments.segment import SegmentReader, read_entries, read_start_state, segment_name
 from wal.settings import BLOCK_BYTES
 
 HEAL_US = 30 * SECOND_US

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from random import Random
 
 from wal.entry import Buffer
-from wal.memory_filesystem import MemoryFile, MemoryFileSystem
+from wal.tools.memory_filesystem import MemoryFile, MemoryFileSystem
 
 CHANGES_MAX = 1_000_000
 

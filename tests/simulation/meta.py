@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from broker.errors import ErrorCode
-from broker.metadata.draft import OperationResult
-from broker.metadata.group import MetaGroup, SnapshotLimits
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.machine import MetadataMachine, PendingOperation
-from broker.metadata.membership import first_membership
-from broker.metadata.operations import AllocateProducerIds
+from broker.metadata.operations.draft import OperationResult
+from broker.metadata.operations.machine import MetadataMachine, PendingOperation
+from broker.metadata.operations.operations import AllocateProducerIds
+from broker.metadata.replication.group import MetaGroup, SnapshotLimits
+from broker.metadata.replication.membership import first_membership
 from raft.core.membership import encode
 from tests.simulation.invariants import Broken
 from wal.entry import META_GROUP, META_TOPIC

@@ -33,17 +33,17 @@ from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.whole.cluster import WHOLE
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workload import REPLICATION
-from wal import recovery
-from wal.checkpoint_writer import CheckpointWriter
+from wal.checkpoints.writer import CheckpointWriter
 from wal.errors import DamageError
-from wal.group_log import GroupLog
-from wal.jobs import CheckpointJob, FlushJob
-from wal.journal import padded, unpack_block
-from wal.read_job import ReadJob
-from wal.segment import SegmentInfo
-from wal.segment_list import Segments
+from wal.journal import recovery
+from wal.journal.journal import padded, unpack_block
+from wal.logs.group_log import GroupLog
+from wal.logs.jobs import CheckpointJob, FlushJob
+from wal.logs.store import WalStore
+from wal.segments.read_job import ReadJob
+from wal.segments.segment import SegmentInfo
+from wal.segments.segment_list import Segments
 from wal.settings import BLOCK_BYTES
-from wal.store import WalStore
 
 PACKAGES = ("raft", "wal", "broker")
 Patch = tuple[Any, str, Any]

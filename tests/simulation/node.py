@@ -7,8 +7,8 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from broker.metadata.membership import first_membership, own_replica
-from broker.metadata.snapshots import SnapshotFiles
+from broker.metadata.replication.membership import first_membership, own_replica
+from broker.metadata.replication.snapshots import SnapshotFiles
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
 from broker.records.batch import max_timestamp
@@ -29,10 +29,10 @@ from tests.simulation.world import CLUSTER_ID, Port, SimClock, SimDisk
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Buffer, GroupId
 from wal.errors import DamageError, WalError
-from wal.memory_filesystem import Keep
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
 from wal.snapshot import SnapshotStore
-from wal.store import WalStore
+from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from broker.metadata.operations import ConfigChange, LimitTask, SetConfigs
+from broker.metadata.operations.operations import ConfigChange, LimitTask, SetConfigs
 from broker.metadata.tasks import DONE, REPLACE, RUNNING
 from broker.settings.broker import BROKER_SETTINGS, MOVE_RATE, REPLACE_AFTER
 from broker.settings.definition import Range

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.balance import plan_balance, plan_without
 from broker.metadata.image import MetadataImage, TaskImage
-from broker.metadata.operations import CancelTask, StartTask
+from broker.metadata.operations.operations import CancelTask, StartTask
+from broker.metadata.planning.balance import plan_balance, plan_without
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import CANCELLED, DECOMMISSION, DONE, REASSIGN, REBALANCE, RESTART, RUNNING, partition_of
 from tests.simulation.invariants import Broken

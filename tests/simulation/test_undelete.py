@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.operations import ConfigChange, RestoreTopic, SetConfigs
+from broker.metadata.operations.operations import ConfigChange, RestoreTopic, SetConfigs
 from broker.settings.broker import KEEP_DELETED
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS, Operator

@@ -18,7 +18,7 @@ from raft.wire import decode_batch
 from tests.simulation.world import Port
 from wal.entry import Entry, GroupId
 from wal.frame import Copy, FrameKind
-from wal.jobs import CheckpointJob, WriteBehindJob
+from wal.logs.jobs import CheckpointJob, WriteBehindJob
 
 if TYPE_CHECKING:
     from tests.simulation.node import SimNode

@@ -19,7 +19,7 @@ from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
 from tests.simulation.files import PowerCut, SimFileSystem
 from wal.entry import GroupId
 from wal.errors import check
-from wal.memory_filesystem import Keep
+from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.node import SimNode

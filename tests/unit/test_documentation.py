@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
-FOLDERS = "admin_api|benchmarks|broker|chronik|cli|deploy|docs|raft|tests|wal"
+FOLDERS = "admin_api|benchmarks|broker|chronik|cli|client|gateway|deploy|docs|raft|tests|wal"
 
 
 def links(page: Path) -> Iterator[Path]:

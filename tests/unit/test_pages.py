@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.node.health import STALL_MS
+from broker.node.health.health import STALL_MS
 from tests.integration.pages import without_busy
 
 STALL = f"- node 1: the event loop was blocked for {STALL_MS} ms, 3 s ago; nothing was served meanwhile\n  the log names the cause\n"

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from broker.coordinator.transactions.markers import MarkerSender
-from broker.metadata import joiner
-from broker.metadata.operations import RegisterBroker
+from broker.metadata.joining import joiner
+from broker.metadata.operations.operations import RegisterBroker
 from broker.metadata.records import PartitionSpec, TopicCreated
 from broker.network.connection import Connection
 from broker.network.memory_limiter import MemoryLimiter
@@ -25,7 +25,7 @@ from tests.unit.metadata.support import brokers, image_of, topic_id
 from tests.unit.network.test_memory_limiter import MIB, Bounded, unread_response
 from tests.unit.replicas import test_cleaning, test_retention, test_scrubbing
 from wal.entry import META_GROUP
-from wal.group_log import GroupLog
+from wal.logs.group_log import GroupLog
 
 pytestmark = pytest.mark.interpreted("methods are replaced")
 FailOnce = Callable[[object, str], None]

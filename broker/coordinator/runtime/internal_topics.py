@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.operations import NewTopic
 from broker.settings import int_setting
 
 GROUPS_TOPIC = "__consumer_offsets"

@@ -17,10 +17,10 @@ from broker.coordinator.transactions.wire import METHOD_MARKERS, METHOD_VERIFY, 
 from broker.errors import ErrorCode, KafkaError
 from broker.io.links import Links
 from broker.io.tasks import Tasks
-from broker.metadata.controller import Controller
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.operations import NewTopic
 from raft.api import Clock
 from wal.entry import GroupId
 

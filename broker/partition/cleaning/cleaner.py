@@ -19,7 +19,7 @@ from broker.partition.partition import Partition
 from raft.api import Clock
 from wal.api import RewriteJob, SegmentSummary
 from wal.entry import Entry
-from wal.rewriting import STEP_BYTES
+from wal.segments.rewriting import STEP_BYTES
 
 log = logging.getLogger("chronik_cluster")
 

@@ -1,7 +1,7 @@
 """Compaction in a process of its own: a thread of the node would hold Python's lock, and the event loop would wait for it after each system call.
 
 The process (`cli.compact`) runs one pass. It answers each request of the node (`broker.io.helper`). It only reads segments, and writes new ones to a
-directory of its own; the node moves them (`wal.rewriting`).
+directory of its own; the node moves them (`wal.segments.rewriting`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from broker.partition.cleaning.work import SegmentCleaner, Steps
 from broker.records.reader import newest_timestamp
 from wal.errors import DamageError, DiskFullError, InvariantError, TemporaryError
 from wal.filesystem import FileSystem
-from wal.rewriting import STEP_BYTES, Order, RewriteJob, ScanJob
+from wal.segments.rewriting import STEP_BYTES, Order, RewriteJob, ScanJob
 
 PAUSE_S_MAX = 1.0
 

@@ -11,7 +11,7 @@ from broker.partition.cleaning.cleaner import LogCleaner
 from broker.partition.partition import Partition
 from broker.partition.transactions import TransactionIndex
 from broker.replicas.agreement import Agreement
-from wal.rewriting import RewriteJob
+from wal.segments.rewriting import RewriteJob
 
 Patch = tuple[Any, str, Any]
 

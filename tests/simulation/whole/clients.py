@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.operations import NewTopic
 from broker.partition.api import AppendResult
 from broker.records.builder import build_batch
 from broker.records.reader import Record

@@ -9,8 +9,8 @@ from tests.harm import choose, harm, kind_of
 from tests.simulation.scheduler import SECOND_US
 from wal.entry import META_GROUP
 from wal.filesystem import FileSystem, read_file
-from wal.journal import BlockKind
-from wal.recovery import scan_file
+from wal.journal.journal import BlockKind
+from wal.journal.recovery import scan_file
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster

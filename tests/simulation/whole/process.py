@@ -20,8 +20,8 @@ from tests.simulation.whole.transport import SimTransport
 from tests.simulation.world import SimDisk
 from wal.entry import GroupId
 from wal.errors import DataDirectoryError
-from wal.memory_filesystem import Keep
 from wal.settings import WalSettings
+from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster

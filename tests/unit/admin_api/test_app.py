@@ -18,7 +18,7 @@ from admin_api.metrics import MetricsText
 from admin_api.server import serve
 from broker.config import AdminConfig
 from broker.metrics import Family, Sample, counter, gauge, histogram
-from broker.node.refused import Refused
+from broker.node.parts.refused import Refused
 from tests.conditions import until
 from tests.processes import free_ports
 from wal.metrics import Histogram

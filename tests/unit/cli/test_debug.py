@@ -1,4 +1,4 @@
-"""`debug wal-*`: output and exit codes, with a fake `wal.inspect`."""
+"""`debug wal-*`: output and exit codes, with a fake `wal.tools.inspect`."""
 
 import json
 import sys
@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 from crc32c import crc32c
 
-import wal
+import wal.tools
 from broker.metadata.records import ClusterCreated, encode_records
 from broker.partition.state import LogStart, encode_command
 from broker.records.builder import build_batch
@@ -18,26 +18,26 @@ from cli.debug import DumpOptions, dump, plain, stats, verify
 from cli.exits import Exit, StartError
 from raft.core.membership import encode, simple
 from tests.unit.wal.helpers import SMALL, settle
-from wal.contents import Span
 from wal.entry import META_TOPIC_ID, Entry, EntryKind, group_id
 from wal.filesystem import RealFileSystem
-from wal.inspect import FrameInfo, Problem, VerifyReport
-from wal.store import WalStore
+from wal.logs.store import WalStore
+from wal.tools.contents import Span
+from wal.tools.inspect import FrameInfo, Problem, VerifyReport
 
 GOOD = FrameInfo("wal_0_00000001.log", 4096, 3, 17, "data", 100, 5, 1024, "ok", "07", 0, 0, 17)
 
 
 @pytest.fixture
 def inspect(monkeypatch):
-    module = ModuleType("wal.inspect")
+    module = ModuleType("wal.tools.inspect")
     module.report = VerifyReport(2, 10, 4096)
     module.frames = [GOOD]
     module.dump = lambda path, fs, span, shown: iter(module.frames)
     module.Span = Span
     module.stats = lambda path: {"segments": 1, "log_bytes": 2048, "sizes": {"<1KiB": 3}, "terms": [1, 3]}
     module.verify = lambda path, progress: progress(1, 2) or module.report
-    monkeypatch.setitem(sys.modules, "wal.inspect", module)
-    monkeypatch.setattr(wal, "inspect", module, raising=False)
+    monkeypatch.setitem(sys.modules, "wal.tools.inspect", module)
+    monkeypatch.setattr(wal.tools, "inspect", module, raising=False)
     return module
 
 

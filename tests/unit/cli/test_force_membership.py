@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from broker.metadata.identity import Identity, IdentityStore
+from broker.metadata.joining.identity import Identity, IdentityStore
 from broker.metadata.records import BrokerRegistered, ClusterCreated, encode_records
 from cli.config import ConfigError, load
 from cli.exits import Exit, StartError
@@ -17,8 +17,8 @@ from cli.force_membership import run
 from raft.core.membership import decode, encode, simple
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
 from wal.filesystem import RealFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
 
 CLUSTER = "ab" * 16
 ALONE = '{"voters":[1],"learners":[]}'

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from broker.errors import ErrorCode
-from cli.kafka.client import Client, parse_servers
-from cli.kafka.connection import UnansweredError
-from cli.kafka.errors import RefusedError, UnknownResultError, UnreachableError
+from client.client import Client, parse_servers
+from client.connection import UnansweredError
+from client.errors import RefusedError, UnknownResultError, UnreachableError
 
 
 def attempts(*results: Exception | str) -> tuple[Iterator[Exception | str], Client]:

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from broker.metadata.identity import Identity, IdentityStore
+from broker.metadata.joining.identity import Identity, IdentityStore
 from cli.config import load
 from cli.exits import Exit, StartError
 from cli.lost_node import run
 from raft.core.membership import decode, encode, simple
 from wal.entry import META_GROUP, META_TOPIC, group_id
 from wal.filesystem import RealFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
 
 GROUP = group_id(b"t" * 16, 0)
 

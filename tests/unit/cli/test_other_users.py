@@ -12,7 +12,7 @@ from cli.exits import Exit
 from cli.file_modes import writing_as_the_node
 from cli.main import main
 from wal.filesystem import RealFileSystem
-from wal.inspect import find_files
+from wal.tools.inspect import find_files
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users")
 NODE, OTHER = 64_001, 64_002

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.node.problems import repair_of
+from broker.node.health.problems import repair_of
 from cli import workers
 from cli.config import ConfigError, find_file, load, node_config
 from cli.exits import StartError

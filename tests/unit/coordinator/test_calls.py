@@ -9,8 +9,8 @@ from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.io.links import Links
 from broker.io.tasks import Tasks
-from broker.metadata.controller import Controller
 from broker.metadata.leaders import LeaderTable
+from broker.metadata.operations.controller import Controller
 from tests.clock import ManualClock
 
 

@@ -16,11 +16,11 @@ from broker.coordinator.transactions.state import Transaction
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.broker import QuorumStatus, ReplicaSize
 from broker.handlers.registry import register_all
-from broker.metadata.controller import TopicResult
-from broker.metadata.draft import ControllerPolicy, Draft, ItemResult
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL
-from broker.metadata.operations import AlterCredentials, CreateAcls, DeleteAcls, NewTopic
+from broker.metadata.operations.controller import TopicResult
+from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult
+from broker.metadata.operations.operations import AlterCredentials, CreateAcls, DeleteAcls, NewTopic
 from broker.metadata.records import CredentialChanged
 from broker.network import blocked_by
 from broker.network.connection import Connection

@@ -8,8 +8,8 @@ from broker.errors import ErrorCode, KafkaError
 from broker.handlers import describe_user_scram_credentials
 from broker.handlers.alter_user_scram_credentials import CHANGES_MAX
 from broker.handlers.long_responses import advance
-from broker.metadata.draft import ControllerPolicy, Draft
-from broker.metadata.operations import AlterCredentials
+from broker.metadata.operations.draft import ControllerPolicy, Draft
+from broker.metadata.operations.operations import AlterCredentials
 from broker.metadata.records import CredentialChanged
 from broker.protocol._generated.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,

@@ -10,7 +10,7 @@ import pytest
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX
 from broker.metadata.image import BrokerImage
-from broker.metadata.operations import NewTopic
+from broker.metadata.operations.operations import NewTopic
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.unit.handlers.fakes import World, decode_answer
 

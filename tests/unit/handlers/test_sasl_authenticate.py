@@ -19,7 +19,7 @@ from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest
 from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from broker.security.credentials import PLAIN, SHA_256, SHA_512, new_credential
 from broker.settings import broker_settings
-from cli.kafka.login import Login, ScramClient, plain_token
+from client.login import Login, ScramClient, plain_token
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from broker.metadata.builder import ImageBuilder
-from broker.metadata.draft import ControllerPolicy, OperationResult
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import FEATURE_LEVEL
-from broker.metadata.machine import MetadataMachine, PendingOperation
-from broker.metadata.operations import Operation
+from broker.metadata.operations.draft import ControllerPolicy, OperationResult
+from broker.metadata.operations.machine import MetadataMachine, PendingOperation
+from broker.metadata.operations.operations import Operation
 from broker.metadata.records import BrokerRegistered
 from wal.entry import Entry, EntryKind
 
@@ -100,7 +100,7 @@ class Replica:
         return answer[0]
 
     def register(self, count: int, racks: Sequence[str | None] = ()) -> None:
-        from broker.metadata.operations import RegisterBroker
+        from broker.metadata.operations.operations import RegisterBroker
 
         for record in brokers(count, racks):
             own = (record.node_id, record.host, record.port, record.raft_address, record.directory_id)

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
-from broker.metadata.acl_operations import ACLS_MAX, acls_are_enforced
 from broker.metadata.levels import ACLS, CREDENTIALS
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.operations import AlterCredentials, ConfigChange, CreateAcls, DeleteAcls, RegisterBroker, SetConfigs
+from broker.metadata.operations.acls import ACLS_MAX, acls_are_enforced
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.operations import AlterCredentials, ConfigChange, CreateAcls, DeleteAcls, RegisterBroker, SetConfigs
 from broker.metadata.records import CredentialChanged
 from broker.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from broker.security.credentials import SHA_512, Credential
@@ -74,7 +74,7 @@ def test_impossible_acls_are_refused_and_the_others_created(wrong: dict[str, Any
 
 def test_the_number_of_acls_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ACLS_MAX >= 10_000
-    monkeypatch.setattr("broker.metadata.acl_operations.ACLS_MAX", 2)
+    monkeypatch.setattr("broker.metadata.operations.acls.ACLS_MAX", 2)
     replica = leading()
     assert create(replica, READ, acl(name="u"), acl(name="v"), READ) == [0, 0, ErrorCode.POLICY_VIOLATION, 0]
     assert create(replica, acl(name="v")) == [ErrorCode.POLICY_VIOLATION]

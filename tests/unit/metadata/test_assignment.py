@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from broker.metadata.assignment import BrokerLoad, place, without_broker
 from broker.metadata.image import BrokerImage
+from broker.metadata.planning.assignment import BrokerLoad, place, without_broker
 
 
 def brokers(**racks: str) -> dict[int, BrokerImage]:

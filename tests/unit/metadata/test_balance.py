@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.metadata.balance import Place, plan_balance
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
+from broker.metadata.planning.balance import Place, plan_balance
 from wal.entry import group_id
 
 ReplicasOf = dict[Place, tuple[int, ...]]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.config import Seed
-from broker.metadata.bootstrap import (
+from broker.metadata.joining.bootstrap import (
     Answer,
     BootstrapDecision,
     ClusterInfo,
@@ -16,7 +16,7 @@ from broker.metadata.bootstrap import (
     Unreachable,
     Wait,
 )
-from broker.metadata.identity import Identity, as_retired, new_identity
+from broker.metadata.joining.identity import Identity, as_retired, new_identity
 
 SEEDS = tuple(Seed(n, f"node{n}:9093") for n in (1, 2, 3))
 JOINING = new_identity(1, "dir")

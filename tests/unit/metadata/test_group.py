@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from broker.metadata.group import SNAPSHOT_LOG_BYTES, MetaGroup, SnapshotLimits
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.snapshots import SnapshotFiles, SnapshotFileWriter
+from broker.metadata.replication.group import SNAPSHOT_LOG_BYTES, MetaGroup, SnapshotLimits
+from broker.metadata.replication.snapshots import SnapshotFiles, SnapshotFileWriter
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of
 from wal.api import AppliedState

@@ -13,10 +13,9 @@ import pytest
 
 from broker.config import Seed
 from broker.errors import ErrorCode
-from broker.metadata.bootstrap import Member
-from broker.metadata.controller import Controller
-from broker.metadata.identity import Identity, IdentityStore, as_member, new_identity
-from broker.metadata.joiner import (
+from broker.metadata.joining.bootstrap import Member
+from broker.metadata.joining.identity import Identity, IdentityStore, as_member, new_identity
+from broker.metadata.joining.joiner import (
     METHOD_INFO,
     METHOD_JOIN,
     BootstrapResult,
@@ -27,14 +26,15 @@ from broker.metadata.joiner import (
     report_level,
     watch_registration,
 )
-from broker.metadata.operations import RegisterBroker, StartTask
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.operations import RegisterBroker, StartTask
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
 from tests.unit.metadata.support import Replica
 from wal.entry import META_GROUP
 from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
-from wal.memory_filesystem import MemoryFileSystem
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 SEEDS = tuple(Seed(n, f"node{n}:9093") for n in (1, 2, 3))
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from base64 import b64decode
 
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.operations import RegisterBroker
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.operations import RegisterBroker
 from tests.unit.metadata.support import Replica
 
 BEFORE_TASKS = """

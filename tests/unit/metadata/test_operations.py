@@ -6,11 +6,10 @@ import msgspec
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata import draft
-from broker.metadata.assignment import BrokerLoad
-from broker.metadata.draft import ControllerPolicy, OperationResult
 from broker.metadata.image import MetadataImage
-from broker.metadata.operations import (
+from broker.metadata.operations import draft
+from broker.metadata.operations.draft import ControllerPolicy, OperationResult
+from broker.metadata.operations.operations import (
     AllocateProducerIds,
     BumpGeneration,
     ConfigChange,
@@ -28,8 +27,9 @@ from broker.metadata.operations import (
     UnregisterBroker,
     registration_error,
 )
+from broker.metadata.operations.topics import creation_steps
+from broker.metadata.planning.assignment import BrokerLoad
 from broker.metadata.topic_names import check_topic_name, folded
-from broker.metadata.topic_operations import creation_steps
 from raft.core.replica_id import replica_of
 from tests.unit.metadata.support import Replica, leading, topic_id
 from wal.entry import META_TOPIC_ID, group_id

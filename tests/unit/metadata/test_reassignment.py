@@ -6,7 +6,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.metadata.image import PartitionImage
-from broker.metadata.operations import (
+from broker.metadata.operations.operations import (
     AlterReassignments,
     ConfigChange,
     ConfigOp,

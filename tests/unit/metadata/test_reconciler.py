@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 from broker.metadata.image import MetadataImage
-from broker.metadata.reconciler import (
+from broker.metadata.planning.reconciler import (
     COORDINATOR_REBALANCE_AFTER_MS,
     LOST_AFTER_MS,
     REBALANCE_AFTER_MS,

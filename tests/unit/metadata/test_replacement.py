@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from broker.metadata.image import MetadataImage
+from broker.metadata.planning.replacement import NO_LEADER, NO_NODE, NO_RACK, NO_ROOM, plan_replacement, replicas_on
 from broker.metadata.records import PartitionSpec, ReplicaRemoval, ReplicasAssigned, TopicCreated
-from broker.metadata.replacement import NO_LEADER, NO_NODE, NO_RACK, NO_ROOM, plan_replacement, replicas_on
 from tests.unit.metadata.support import brokers, image_of, topic_id
 from wal.entry import group_id
 

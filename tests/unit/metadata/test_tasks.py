@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.metadata.balance import plan_without
 from broker.metadata.builder import ENDED_TASKS_KEPT, image_records
-from broker.metadata.draft import ControllerPolicy
 from broker.metadata.levels import TASKS
-from broker.metadata.operations import (
+from broker.metadata.operations.draft import ControllerPolicy
+from broker.metadata.operations.operations import (
     BeginMoves,
     CancelTask,
     CreateTopics,
@@ -19,6 +18,7 @@ from broker.metadata.operations import (
     StartTask,
     UnregisterBroker,
 )
+from broker.metadata.planning.balance import plan_without
 from broker.metadata.records import PartitionMove, encode_records
 from broker.metadata.tasks import DECOMMISSION, DONE, REASSIGN, REPLACE, RESTART, limited_copies, progress_of
 from tests.unit.metadata.support import Replica, image_of, topic_id

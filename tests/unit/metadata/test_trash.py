@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from broker.errors import ErrorCode
-from broker.metadata import trash_operations
 from broker.metadata.builder import image_records
-from broker.metadata.draft import ControllerPolicy
 from broker.metadata.levels import TASKS, TRASH
-from broker.metadata.operations import (
+from broker.metadata.operations import trash as trash_operations
+from broker.metadata.operations.draft import ControllerPolicy
+from broker.metadata.operations.operations import (
     ConfigChange,
     CreatePartitions,
     CreateTopics,

@@ -7,10 +7,10 @@ import pytest
 from broker.errors import ErrorCode
 from broker.metadata.builder import image_records
 from broker.metadata.levels import CREDENTIALS, TASKS
-from broker.metadata.machine import MetadataMachine
-from broker.metadata.operations import AlterCredentials, ConfigChange, RegisterBroker, SetConfigs
+from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.operations import AlterCredentials, ConfigChange, RegisterBroker, SetConfigs
+from broker.metadata.operations.users import USERS_MAX
 from broker.metadata.records import CredentialChanged
-from broker.metadata.user_operations import USERS_MAX
 from broker.security.credentials import SHA_256, SHA_512, Credential
 from tests.unit.metadata.support import Replica, leading
 
@@ -62,7 +62,7 @@ def test_impossible_changes_are_refused(changes: list[tuple[str, str, Credential
 
 def test_the_number_of_users_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert USERS_MAX >= 10_000
-    monkeypatch.setattr("broker.metadata.user_operations.USERS_MAX", 1)
+    monkeypatch.setattr("broker.metadata.operations.users.USERS_MAX", 1)
     replica = leading()
     assert change(replica, ("ann", SHA_256, credential()), ("bob", SHA_256, credential())) == [0, ErrorCode.POLICY_VIOLATION]
     assert change(replica, ("ann", SHA_256, credential())) == [0], "a known user can always be changed"

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from broker.handlers.broker import ReplicaSize
-from broker.node.administration import Administration
+from broker.node.administration.kafka_requests import Administration
 from tests.unit.wal.helpers import GROUP, new_store
 from wal.entry import group_id
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from broker.metadata.draft import ControllerPolicy
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.operations import CreateTopics, DeleteTopics, NewTopic, Operation, TopicKey
-from broker.node.deleted_topics import CHECK_EVERY_MS, SPACE_SHOWN_MS, DeletedTopics
-from broker.node.problems import DEGRADED, Problem
-from broker.node.refused import Refused
+from broker.metadata.operations.draft import ControllerPolicy
+from broker.metadata.operations.operations import CreateTopics, DeleteTopics, NewTopic, Operation, TopicKey
+from broker.node.administration.deleted_topics import CHECK_EVERY_MS, SPACE_SHOWN_MS, DeletedTopics
+from broker.node.health.problems import DEGRADED, Problem
+from broker.node.parts.refused import Refused
 from broker.settings.broker import KEEP_DELETED
 from tests.unit.metadata.support import leading, topic_id
 

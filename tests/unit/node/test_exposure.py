@@ -7,7 +7,7 @@ import pytest
 
 from broker.config import AdminConfig, NetworkConfig, TlsConfig, single_node
 from broker.metadata.image import MetadataImage
-from broker.node.exposure import open_ports
+from broker.node.health.exposure import open_ports
 
 LOGINS = {"sasl.enabled.mechanisms": ("PLAIN",)}
 

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.metadata.operations import CancelTask, CreateTopics, NewTopic, StartTask
-from broker.metadata.reassignment_operations import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
+from broker.metadata.operations.operations import CancelTask, CreateTopics, NewTopic, StartTask
+from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.tasks import AT_A_TIME, REBALANCE
-from broker.node.internal_replicas import FACTORS, REDUCED_MS, STEADY_MS, InternalReplicas
+from broker.node.administration.internal_replicas import FACTORS, REDUCED_MS, STEADY_MS, InternalReplicas
 from tests.unit.metadata.test_tasks import Replica, register
 from tests.unit.node.test_movement import movement
 

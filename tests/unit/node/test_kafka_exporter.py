@@ -10,8 +10,8 @@ from typing import Any
 from admin_api.metrics import MetricsText
 from broker.metadata.image import MetadataImage
 from broker.metrics import Family
-from broker.node.consumer_lag import GroupLag, PartitionLag
-from broker.node.kafka_exporter import families
+from broker.node.health.kafka_exporter import families
+from broker.node.parts.consumer_lag import GroupLag, PartitionLag
 
 
 async def test_ten_thousand_partitions_are_collected_in_many_turns() -> None:

@@ -14,10 +14,10 @@ import pytest
 
 from broker.config import single_node
 from broker.metadata.image import MetadataImage
-from broker.node.command_tasks import verify
-from broker.node.local_tasks import ENDED_KEPT, LocalTasks, TaskState
-from broker.node.movement import Movement
-from broker.node.refused import Refused
+from broker.node.administration.command_tasks import verify
+from broker.node.administration.movement import Movement
+from broker.node.parts.local_tasks import ENDED_KEPT, LocalTasks, TaskState
+from broker.node.parts.refused import Refused
 from tests.conditions import until
 
 ENDLESS = "import json, os, signal, sys; print(json.dumps({'progress': {'done': 1, 'total': os.getpid()}}), file=sys.stderr); signal.pause()"

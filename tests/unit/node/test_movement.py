@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from broker.metadata.levels import CREDENTIALS
-from broker.node.movement import Movement
-from broker.node.refused import Refused
+from broker.node.administration.movement import Movement
+from broker.node.parts.refused import Refused
 from tests.unit.metadata.support import Replica
 from tests.unit.metadata.test_tasks import cluster
 

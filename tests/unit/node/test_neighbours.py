@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from broker.node.neighbours import Neighbours, NodeReport
+from broker.node.health.neighbours import Neighbours, NodeReport
 
 
 class Links:

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from broker.errors import ErrorCode
-from broker.metadata.operations import RegisterBroker
+from broker.metadata.operations.operations import RegisterBroker
 from broker.node.older_copy import Remembered
 from tests.unit.metadata.test_tasks import cluster
 from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write

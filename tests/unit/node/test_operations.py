@@ -10,8 +10,8 @@ import pytest
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import LeaderTable
-from broker.node.operations import Operations
-from broker.node.refused import Refused
+from broker.node.administration.operations import Operations
+from broker.node.parts.refused import Refused
 from wal.entry import META_GROUP, GroupId, group_id
 
 ORDERS = b"o" * 16

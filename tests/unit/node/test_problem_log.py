@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.node.problem_log import ProblemLog
-from broker.node.problems import Problem
+from broker.node.health.problem_log import ProblemLog
+from broker.node.health.problems import Problem
 
 FULL = Problem("disk_full", "unhealthy", "the disk is full: records are refused until 97 MiB are free", "make room", 1)
 LEADERLESS = Problem("leaderless_partitions", "degraded", "1 of 2 partitions has no leader", "start node 2")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from broker.node import profiling
-from broker.node.profiling import Profiler
-from broker.node.refused import Refused
+from broker.node.administration import profiling
+from broker.node.administration.profiling import Profiler
+from broker.node.parts.refused import Refused
 
 WORKS = """trap 'echo "<svg/>" > "$5"; exit 0' INT
 while :; do sleep 0.01; done"""

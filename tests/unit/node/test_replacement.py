@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.operations import BeginMoves, CancelTask, EndTask, Operation, StartTask
+from broker.metadata.operations.operations import BeginMoves, CancelTask, EndTask, Operation, StartTask
 from broker.metadata.tasks import DONE, FAILED, REBALANCE, REPLACE, running_task
-from broker.node.problems import disk_problem
-from broker.node.replacement import CHECK_EVERY_MS, STEADY_MS, Absences, Replacement, Survey
+from broker.node.health.problems import disk_problem
+from broker.node.health.replacement import CHECK_EVERY_MS, STEADY_MS, Absences, Replacement, Survey
 from broker.settings.broker import MOVE_RATE, REPLACE_AFTER
 from tests.unit.metadata.support import Replica
 from tests.unit.metadata.test_tasks import cluster, moves

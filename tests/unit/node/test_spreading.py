@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from broker.metadata.operations import CancelTask, StartTask
-from broker.metadata.reassignment_operations import AlterReassignments, Reassignment
+from broker.metadata.operations.operations import CancelTask, StartTask
+from broker.metadata.operations.reassignments import AlterReassignments, Reassignment
 from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE
-from broker.node.spreading import FOLLOWERS_LATER_MS, Spreading
+from broker.node.administration.spreading import FOLLOWERS_LATER_MS, Spreading
 from broker.replicas.loads import Loads
 from broker.settings.broker import REBALANCE_AFTER
 from tests.unit.metadata.test_tasks import cluster, register, settle

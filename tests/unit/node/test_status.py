@@ -15,12 +15,12 @@ from broker.memory import MemoryBudget
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.network.phases import Sampler
 from broker.network.stats import NetworkStats
-from broker.node.consumer_lag import GroupLag, PartitionLag
-from broker.node.health import Health
-from broker.node.neighbours import Absence, NodeReport, Received
-from broker.node.problems import Problem, partition_problems
-from broker.node.progress import Progress
-from broker.node.status import NodeView
+from broker.node.health.health import Health
+from broker.node.health.neighbours import Absence, NodeReport, Received
+from broker.node.health.problems import Problem, partition_problems
+from broker.node.health.status import NodeView
+from broker.node.parts.consumer_lag import GroupLag, PartitionLag
+from broker.node.parts.progress import Progress
 from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs

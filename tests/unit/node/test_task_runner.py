@@ -7,13 +7,13 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from broker.metadata.balance import plan_without
 from broker.metadata.builder import image_records
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.operations import CancelTask, LimitTask, Operation, StartTask
-from broker.metadata.reconciler import TransferLeader, plan_meta
+from broker.metadata.operations.operations import CancelTask, LimitTask, Operation, StartTask
+from broker.metadata.planning.balance import plan_without
+from broker.metadata.planning.reconciler import TransferLeader, plan_meta
 from broker.metadata.tasks import DECOMMISSION, REASSIGN, RESTART
-from broker.node.task_runner import METHOD_RESTART, METHOD_UNSETTLED, TaskRunner
+from broker.node.administration.task_runner import METHOD_RESTART, METHOD_UNSETTLED, TaskRunner
 from tests.unit.metadata.support import Replica, image_of
 from tests.unit.metadata.test_reconciler import ALL, members, view
 from tests.unit.metadata.test_tasks import cluster, moves, register, settle

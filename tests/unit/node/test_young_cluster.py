@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from tests.path_costs.many_partitions import Nodes
-from wal.inspect import verify
+from wal.tools.inspect import verify
 
 
 def test_the_metadata_has_a_folder_and_the_log_names_the_raft_address(caplog: pytest.LogCaptureFixture) -> None:

@@ -21,9 +21,9 @@ from tests.unit.wal.helpers import SMALL
 from wal.api import AppliedState
 from wal.entry import Buffer, Entry, EntryKind, GroupId, group_id
 from wal.errors import WalError
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 CLUSTER = b"c" * 16
 GROUP = group_id(b"t" * 16, 0)

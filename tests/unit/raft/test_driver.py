@@ -18,7 +18,7 @@ from raft.timers import TimerKind
 from tests.unit.raft.stage import GROUP, Machine, Stage
 from wal.entry import META_GROUP, Entry, EntryKind, group_id
 from wal.errors import DamageError
-from wal.recovery import VOTE_UNKNOWN
+from wal.journal.recovery import VOTE_UNKNOWN
 from wal.settings import WalSettings
 
 DEPOSED = Message(MessageType.VOTE, 3, 1, 9, 100, 9, transfer=True)

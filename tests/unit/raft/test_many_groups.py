@@ -18,7 +18,7 @@ from raft.wire import Batch, NodeIdentity, encode_batch
 from tests.unit.raft.stage import CLUSTER, Machine, Stage
 from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP
-from wal.store import WalStore
+from wal.logs.store import WalStore
 
 STEP = 2
 

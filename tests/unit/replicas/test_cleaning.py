@@ -28,11 +28,11 @@ from tests.unit.partition.fakes import TOPIC_ID, FakeGroup, Replica
 from tests.unit.wal.helpers import SMALL, settle
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.filesystem import FileSystem
-from wal.group_log import GroupLog
-from wal.memory_filesystem import MemoryFileSystem
-from wal.rewriting import WORK_DIRECTORY
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
+from wal.segments.rewriting import WORK_DIRECTORY
 from wal.settings import BLOCK_BYTES
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 GROUP = group_id(TOPIC_ID, 0)
 DAY_MS = 86_400_000
@@ -396,7 +396,7 @@ def test_marker_stays_while_a_segment_begins_inside_its_transaction() -> None:
 
 
 def test_a_pass_that_loses_its_first_segment_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wal.rewriting.STEP_BYTES", 1)
+    monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     node = filled(min_cleanable_ratio=0.0, delete_retention_ms=0)
     node.produce((b"a", b"deleted"))
     node.produce((b"a", None))

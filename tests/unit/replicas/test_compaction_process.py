@@ -20,8 +20,8 @@ from broker.partition.cleaning import remote
 from broker.replicas.cleaning import RETRY_MS
 from tests.unit.replicas.test_cleaning import GROUP, Node, filled
 from tests.unit.wal.helpers import settle
-from wal.faults import ENVIRONMENT
 from wal.filesystem import RealFileSystem
+from wal.tools.faults import ENVIRONMENT
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="no process is started elsewhere")
 NEWEST = [55, 56, 57, 58, 59, 60, 61]

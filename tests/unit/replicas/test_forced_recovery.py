@@ -6,7 +6,7 @@ from random import Random
 
 from crc32c import crc32c
 
-from broker.metadata.machine import MetadataMachine
+from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.records import (
     BrokerRegistered,
     BrokerUnregistered,
@@ -19,7 +19,7 @@ from broker.metadata.records import (
     TopicTrashed,
     encode_records,
 )
-from broker.metadata.snapshots import newest_usable
+from broker.metadata.replication.snapshots import newest_usable
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD, Survey, read_image, recover_alone, survey
 from raft.core.cluster_id import next_recovery
 from raft.core.membership import Membership, decode, encode, simple
@@ -28,9 +28,9 @@ from tests.unit.metadata.support import brokers, image_of
 from tests.unit.wal.helpers import SMALL
 from wal.api import GroupLog
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind, GroupId, group_id
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.snapshot import SnapshotStore
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 CLUSTER = b"twelve-bytes" + bytes(4)
 TOPIC = b"t" * 16

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from broker.metadata.reconciler import REBALANCE_AFTER_MS, ChangeMembers, TransferLeader
+from broker.metadata.planning.reconciler import REBALANCE_AFTER_MS, ChangeMembers, TransferLeader
 from broker.metadata.records import PartitionSpec, TopicCreated
 from broker.replicas.leadership import ELECTIONS_FIRST_MS, POLL_S, TRANSFERS_AT_ONCE, Leadership, transfer_all
 from tests.unit.metadata.support import brokers, image_of, topic_id

@@ -11,8 +11,8 @@ from broker.replicas.lost_node import remove_lost_node
 from raft.core.membership import Membership, decode, encode, simple
 from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind, group_id
-from wal.memory_filesystem import MemoryFileSystem
-from wal.store import WalStore
+from wal.logs.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 GROUP = group_id(b"t" * 16, 0)
 

@@ -13,7 +13,7 @@ from broker.replicas.memory import INTERVAL_MS, LOG, PENDING_LIMIT_BYTES, READ_C
 from cli.allocator import MIB, other_bytes_max
 from tests.clock import ManualClock
 from wal.entry import Entry, EntryKind, GroupId
-from wal.log_cache import LogCache
+from wal.logs.log_cache import LogCache
 
 
 class Store:

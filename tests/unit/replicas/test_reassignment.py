@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from broker.metadata.image import MetadataImage
-from broker.metadata.membership import first_membership, own_replica
 from broker.metadata.records import ReplicaRemoval, TopicCreated
+from broker.metadata.replication.membership import first_membership, own_replica
 from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from raft.core.membership import encode, simple
 from tests.unit.metadata.support import brokers, image_of, topic_id

@@ -11,8 +11,8 @@ import pytest
 from crc32c import crc32c
 
 from broker.metadata.image import MetadataImage
-from broker.metadata.membership import first_membership, own_replica
 from broker.metadata.records import PartitionSpec, ReplicaGeneration, TopicCreated
+from broker.metadata.replication.membership import first_membership, own_replica
 from broker.replicas.reassignment import METHOD_IS_MEMBER
 from broker.replicas.repair import RETRY_MS, DamagedFiles, KeepFiles, Repair
 from raft.core.membership import decode, encode, simple
@@ -21,8 +21,8 @@ from tests.unit.metadata.support import brokers, image_of, topic_id
 from tests.unit.metadata.test_group import Disk
 from wal.entry import Entry, group_id
 from wal.filesystem import RealFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
 
 GROUP = group_id(topic_id(1), 0)
 TOPIC = TopicCreated("t", topic_id(1), (PartitionSpec((2, 1, 3)),))

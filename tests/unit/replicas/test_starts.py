@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from broker.metadata.membership import own_replica
+from broker.metadata.replication.membership import own_replica
 from broker.partition.observer import join_state
 from broker.partition.state import StateEncoder, empty_state
 from broker.replicas import starts

@@ -21,7 +21,7 @@ from broker.security.credentials import (
     new_credential,
 )
 from broker.security.scram import LoginError, ScramExchange, parse_plain
-from cli.kafka.login import Login, ScramClient
+from client.login import Login, ScramClient
 
 SALT = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 USERS = {"user": {SHA_256: new_credential(SHA_256, "pencil", SALT)}}

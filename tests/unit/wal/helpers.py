@@ -8,11 +8,11 @@ from crc32c import crc32c
 
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.filesystem import FileSystem
-from wal.group_log import GroupLog
-from wal.memory_filesystem import MemoryFileSystem
-from wal.recovery import scan_file
+from wal.journal.recovery import scan_file
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 SMALL = WalSettings(
     journal_file_bytes=32 << 10,

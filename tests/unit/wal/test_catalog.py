@@ -11,17 +11,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payloads, settle, write
-from wal import inspect
-from wal.catalog import shared_span
-from wal.checkpoint import Checkpoint, read_checkpoint
-from wal.checkpoint_draft import record_of
-from wal.checkpoint_writer import CheckpointWriter
+from wal.checkpoints.catalog import shared_span
+from wal.checkpoints.checkpoint import Checkpoint, read_checkpoint
+from wal.checkpoints.writer import CheckpointWriter
 from wal.errors import DamageError
 from wal.filesystem import read_file
-from wal.group_log import GroupLog
-from wal.memory_filesystem import MemoryFileSystem
-from wal.segment_list import ROW
-from wal.store import WalStore
+from wal.logs.checkpoint_draft import record_of
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
+from wal.segments.segment_list import ROW
+from wal.tools import inspect
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 SETTINGS = replace(SMALL, checkpoint_segments_max=5)
 

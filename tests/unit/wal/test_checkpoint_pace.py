@@ -1,6 +1,6 @@
 """Constant deletions cause few checkpoints; single ones do not wait."""
 
-from wal.checkpoint_draft import DELETED_BURST, DELETED_EVERY_MS, Checkpoints
+from wal.logs.checkpoint_draft import DELETED_BURST, DELETED_EVERY_MS, Checkpoints
 
 
 def wanted(checkpoints: Checkpoints, times_ms: range) -> int:

@@ -9,13 +9,13 @@ import pytest
 
 from tests.unit.wal.helpers import GROUP, add, open_store
 from wal.api import AppliedState
-from wal.durable import DurableLog
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.frame import Copy
-from wal.group_log import GroupLog
-from wal.jobs import CheckpointJob, MakeFileJob
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.group_log import GroupLog
+from wal.logs.jobs import CheckpointJob, MakeFileJob
+from wal.segments.durable import DurableLog
 from wal.settings import BLOCK_BYTES, WalSettings
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 OTHER = group_id(bytes([8] * 16), 0)
 FILE_BYTES = 32 << 10

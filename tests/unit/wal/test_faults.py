@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from wal.faults import ENVIRONMENT, FaultyFileSystem, file_system
 from wal.filesystem import RealFileSystem
-from wal.journal import PIECE_BYTES, make_journal_file
+from wal.journal.journal import PIECE_BYTES, make_journal_file
+from wal.tools.faults import ENVIRONMENT, FaultyFileSystem, file_system
 
 
 def test_without_the_variable_the_file_system_is_the_real_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ import pytest
 
 from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
-from wal.memory_filesystem import MemoryFileSystem
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 @pytest.fixture(params=["real", "memory"])

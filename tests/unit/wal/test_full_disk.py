@@ -12,9 +12,9 @@ from tests.unit.wal.helpers import SMALL, add, open_store, payloads
 from wal.api import AppliedState
 from wal.entry import Buffer, group_id
 from wal.errors import DiskFullError, TemporaryError, WalError
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 RESERVE = 128 << 10
 SETTINGS = replace(SMALL, reserve_bytes=RESERVE)
@@ -135,7 +135,7 @@ class Keep:
 
 
 def test_compaction_leaves_space_for_new_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wal.rewriting.STEP_BYTES", 1)
+    monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     disk = Disk(2 << 20)
     log = disk.log
     for _ in range(6):

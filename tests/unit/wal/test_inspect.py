@@ -1,10 +1,10 @@
 import pytest
 
 from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, make_entry, new_store, open_store, settle, write
-from wal import inspect
 from wal.api import AppliedState
 from wal.frame import HEADER_BYTES
-from wal.journal import BlockHeader, BlockKind, pack_block
+from wal.journal.journal import BlockHeader, BlockKind, pack_block
+from wal.tools import inspect
 
 
 @pytest.fixture(scope="module")

@@ -11,13 +11,13 @@ import pytest
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
 from tests.unit.wal.test_rewriting import Change, rewrite, rolled
 from wal.api import AppliedState
-from wal.checkpoint import GroupRecord
-from wal.checkpoint_draft import RAFT_FILES_MAX
-from wal.durable import DurableLog
+from wal.checkpoints.checkpoint import GroupRecord
 from wal.entry import group_id
-from wal.jobs import CheckpointJob
-from wal.memory_filesystem import MemoryFileSystem
-from wal.store import WalStore
+from wal.logs.checkpoint_draft import RAFT_FILES_MAX
+from wal.logs.jobs import CheckpointJob
+from wal.logs.store import WalStore
+from wal.segments.durable import DurableLog
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 STEP, COUNT = 4, 20
 SETTINGS = replace(SMALL, groups_per_step=STEP)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from random import Random
 
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
-from wal.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
-from wal.group_log import GroupLog
-from wal.memory_filesystem import MemoryFileSystem
-from wal.store import WalStore
+from wal.checkpoints.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def written() -> tuple[MemoryFileSystem, WalStore, GroupLog]:

@@ -16,13 +16,14 @@ from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_store, open_store, settle, write
 from tests.unit.wal.test_rewriting import Change, Same, positions, rewrite, rolled
 from tests.unit.wal.test_rolling import commit, follow, start
-from wal import inspect, segment
-from wal.contents import segment_rows
-from wal.directory import mark_for_ranges
 from wal.entry import RANGE, Entry, EntryKind, group_id, range_entry
 from wal.errors import InvariantError
 from wal.filesystem import read_file
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.directory import mark_for_ranges
+from wal.segments import segment
+from wal.tools import inspect
+from wal.tools.contents import segment_rows
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 BILLION = 10**9
 

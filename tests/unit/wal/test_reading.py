@@ -10,11 +10,11 @@ import pytest
 from tests.unit.wal.helpers import GROUP, add, open_store, settle, write
 from wal.api import READ_ENTRIES_MAX
 from wal.errors import DamageError
-from wal.group_log import GroupLog
-from wal.memory_filesystem import MemoryFile, MemoryFileSystem
-from wal.read_job import UNREADABLE_PAUSE_MS, UNREADABLE_TRIES
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
+from wal.segments.read_job import UNREADABLE_PAUSE_MS, UNREADABLE_TRIES
 from wal.settings import WalSettings
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFile, MemoryFileSystem
 
 LARGE = WalSettings(
     journal_file_bytes=8 << 20,

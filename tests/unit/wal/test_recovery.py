@@ -9,17 +9,17 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
-from wal import inspect
 from wal.api import AppliedState
-from wal.checkpoint import unpack_checkpoint
+from wal.checkpoints.checkpoint import unpack_checkpoint
 from wal.entry import group_id
 from wal.filesystem import parent, read_file
 from wal.frame import HEADER_BYTES
-from wal.group_log import GroupLog
-from wal.journal import BLOCK_HEADER_BYTES
-from wal.memory_filesystem import MemoryFileSystem
-from wal.recovery import VOTE_UNKNOWN
+from wal.journal.journal import BLOCK_HEADER_BYTES
+from wal.journal.recovery import VOTE_UNKNOWN
+from wal.logs.group_log import GroupLog
 from wal.settings import BLOCK_BYTES
+from wal.tools import inspect
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 OTHER = group_id(bytes(16), 1)
 ONE_FILE = replace(SMALL, journal_file_bytes=128 << 10)

@@ -13,17 +13,17 @@ import pytest
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from tests.unit.wal.helpers import GROUP, SMALL, add, make_entry, new_store, open_store, payloads, settle
 from tests.unit.wal.test_rolling import commit, follow, read_start, segment_files, start
-from wal import inspect
 from wal.api import StartState
 from wal.entry import Buffer, EntryKind
 from wal.errors import DiskFullError
 from wal.gaps import ENTRIES_MAX
-from wal.group_log import GroupLog
-from wal.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
-from wal.rewriting import Order, RewriteJob
+from wal.logs.group_log import GroupLog
+from wal.logs.store import WalStore
+from wal.logs.trash import TrashJob
+from wal.segments.rewriting import Order, RewriteJob
 from wal.settings import BLOCK_BYTES
-from wal.store import WalStore
-from wal.trash import TrashJob
+from wal.tools import inspect
+from wal.tools.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 
 
 class Change:
@@ -203,8 +203,8 @@ def test_the_segment_with_which_the_log_begins_is_not_merged_away() -> None:
 
 @pytest.mark.parametrize("kind", ["scan", "rewrite"])
 def test_a_released_segment_that_is_cut_meanwhile_is_not_damaged(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wal.rewriting.STEP_BYTES", 1)
-    monkeypatch.setattr("wal.trash.STEP_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
+    monkeypatch.setattr("wal.logs.trash.STEP_BYTES", BLOCK_BYTES)
     fs = MemoryFileSystem(Random(1))
     fs.mkdir("/")
     store = open_store(fs, replace(SMALL, journal_file_bytes=1 << 20, segment_bytes=1 << 20))
@@ -245,7 +245,7 @@ def test_deleted_group_leaves_no_files() -> None:
 
 @pytest.mark.parametrize("steps", [0, 5, 99])
 def test_a_log_that_is_created_again_keeps_its_files(steps: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wal.rewriting.STEP_BYTES", 1)
+    monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     _, store, log = rolled()
     job = log.rewrite_job(1, 23, Change())
     assert job is not None
@@ -387,7 +387,7 @@ def test_a_follower_stores_what_is_left() -> None:
 def test_entries_that_were_emptied_before_are_not_restored_and_count_for_a_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """A small compacted log has a gap entry for each request that it ever got."""
     monkeypatch.setattr("wal.gaps.ENTRIES_MAX", 50)
-    monkeypatch.setattr("wal.rewriting.ENTRIES_MAX", 50)
+    monkeypatch.setattr("wal.segments.rewriting.ENTRIES_MAX", 50)
     fs, store, log = rolled()
     for count in (30, 20, 20, 20, 60) * 2:  # gaps that are copied, combined, or do not fit together
         commit(store, log, count)
@@ -397,9 +397,9 @@ def test_entries_that_were_emptied_before_are_not_restored_and_count_for_a_step(
         assert rewrite(log, log.sealed_segments()[-1].first_index, log.last_index + 1, Change())
     before = positions(log)
     with monkeypatch.context() as patched:
-        patched.delattr("wal.segment.entries_of")
+        patched.delattr("wal.segments.segment.entries_of")
         assert rewrite(log, 1, log.last_index + 1, Change())
-        patched.setattr("wal.rewriting.STEP_BYTES", 2000)  # more than the frames take
+        patched.setattr("wal.segments.rewriting.STEP_BYTES", 2000)  # more than the frames take
         scan, job = log.scan_job(1, log.last_index + 1, lambda *_: True), log.rewrite_job(1, log.last_index + 1, Change())
         assert job is not None and not job.step() and not scan.step()
         scan.close()

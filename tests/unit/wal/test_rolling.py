@@ -8,16 +8,16 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
-from wal import inspect
 from wal.api import AppliedState, StartState
 from wal.entry import EntryKind, group_id
 from wal.errors import DamageError, DiskFullError, InvariantError
 from wal.filesystem import read_file
-from wal.group_log import GroupLog
-from wal.jobs import WriteBehindJob
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.group_log import GroupLog
+from wal.logs.jobs import WriteBehindJob
+from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES
-from wal.store import WalStore
+from wal.tools import inspect
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def state_at(index: int) -> AppliedState:

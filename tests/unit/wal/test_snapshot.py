@@ -3,8 +3,8 @@ from random import Random
 import pytest
 
 from wal.errors import DamageError, DiskFullError
-from wal.memory_filesystem import MemoryFileSystem
 from wal.snapshot import SnapshotStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def make():

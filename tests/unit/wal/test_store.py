@@ -7,11 +7,11 @@ from wal.api import AppliedState
 from wal.entry import group_id
 from wal.errors import DamageError, DataDirectoryError, InvariantError
 from wal.filesystem import RealFileSystem
-from wal.journal import BlockKind, unpack_block
-from wal.memory_filesystem import MemoryFileSystem
-from wal.segment import parse_segment_name, segment_name
+from wal.journal.journal import BlockKind, unpack_block
+from wal.logs.store import WalStore
+from wal.segments.segment import parse_segment_name, segment_name
 from wal.settings import WalSettings, profile_limits
-from wal.store import WalStore
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def test_one_flush_for_all_groups():

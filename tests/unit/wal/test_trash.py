@@ -9,16 +9,16 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
-from wal import trash
 from wal.api import AppliedState
 from wal.entry import group_id
 from wal.errors import DiskFullError, TemporaryError
 from wal.filesystem import RealFileSystem
-from wal.group_log import GroupLog
-from wal.jobs import WriteBehindJob
-from wal.memory_filesystem import MemoryFileSystem
-from wal.store import WalStore
-from wal.trash import TrashJob
+from wal.logs import trash
+from wal.logs.group_log import GroupLog
+from wal.logs.jobs import WriteBehindJob
+from wal.logs.store import WalStore
+from wal.logs.trash import TrashJob
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 class Clock:

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, add, flush, new_store, open_store
-from wal.directory import read_salt
 from wal.errors import DataDirectoryError
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.directory import read_salt
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def new_directory() -> MemoryFileSystem:

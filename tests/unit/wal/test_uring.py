@@ -13,8 +13,8 @@ import pytest
 from tests.unit.wal.helpers import GROUP, SMALL, add, flush, new_store, open_store, payloads
 from wal.errors import FlushError, WalError
 from wal.filesystem import RealFile, RealFileSystem
-from wal.journal import PIECE_BYTES, make_journal_file
-from wal.memory_filesystem import MemoryFile
+from wal.journal.journal import PIECE_BYTES, make_journal_file
+from wal.tools.memory_filesystem import MemoryFile
 from wal.uring import KernelWriter
 
 

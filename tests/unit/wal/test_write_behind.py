@@ -6,12 +6,12 @@ from tests.unit.wal.helpers import SMALL, add, flush, new_store, open_store, set
 from wal.api import Job
 from wal.entry import group_id
 from wal.errors import DiskFullError
-from wal.group_log import GroupLog
-from wal.jobs import WriteBehindJob
-from wal.memory_filesystem import MemoryFileSystem
+from wal.logs.group_log import GroupLog
+from wal.logs.jobs import WriteBehindJob
+from wal.logs.store import WalStore
+from wal.logs.write_behind import JOB_GROUPS
 from wal.settings import WalSettings
-from wal.store import WalStore
-from wal.write_behind import JOB_GROUPS
+from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def committed(log: GroupLog, store: WalStore) -> None:

@@ -19,8 +19,8 @@ from cli.ctl.app import app
 from cli.ctl.command import Answer, Session, command, repeat
 from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
-from cli.kafka.connection import UnsupportedApiError
-from cli.kafka.errors import RefusedError, UnreachableError, check
+from client.connection import UnsupportedApiError
+from client.errors import RefusedError, UnreachableError, check
 
 ROOT = Path(__file__).parents[4]
 MODULES_MAX = 200

@@ -15,7 +15,7 @@ from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from cli.ctl.doctor_addresses import check_advertised
 from cli.ctl.findings import OK, PROBLEM, WARNING
-from cli.kafka.login import Access
+from client.login import Access
 from tests.certificates import make_authority, make_certificate
 from tests.unit.handlers.fakes import FakeBroker
 

@@ -7,7 +7,7 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from broker.node.local_tasks import TaskState
+from broker.node.parts.local_tasks import TaskState
 from cli.ctl.app import app
 from tests.unit.cli.ctl.support import Node
 

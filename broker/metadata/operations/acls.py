@@ -1,0 +1,140 @@
+"""Operations on ACLs, and the settings that switch them on.
+
+They act only when `authorizer.class.name` is set for all brokers. In the file of a node it has no effect: all nodes must decide in the same way,
+and a node must not begin to refuse clients because it was updated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from broker.errors import ErrorCode, KafkaError
+from broker.metadata import records as r
+from broker.metadata.builder import DEFAULT_BROKER
+from broker.metadata.image import MetadataImage
+from broker.metadata.levels import ACLS
+from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
+from broker.metadata.operations.topics import OperationBase
+from broker.security.acls import (
+    ANONYMOUS,
+    CLUSTER_NAME,
+    NAME_CHARACTERS_MAX,
+    Acl,
+    AclFilter,
+    AclKey,
+    Operation,
+    Pattern,
+    Permission,
+    Resource,
+    select,
+)
+from broker.settings.broker import ACL_SETTINGS, AUTHORIZER, SUPER_USERS
+
+ACLS_MAX = 10_000
+AUTHORIZERS = ("StandardAuthorizer", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+_NO_SETTINGS: Mapping[str, str] = {}
+_ADVICE = "kraft-ctl config set broker all 'super.users=User:NAME' authorizer.class.name=StandardAuthorizer"
+
+
+def cluster_settings(image: MetadataImage) -> Mapping[str, str]:
+    """The same object until a setting changes."""
+    return image.broker_configs.get(DEFAULT_BROKER, _NO_SETTINGS)
+
+
+def acls_are_enforced(image: MetadataImage) -> bool:
+    return bool(cluster_settings(image).get(AUTHORIZER))
+
+
+def super_users(settings: Mapping[str, str]) -> frozenset[str]:
+    """Principals, as "User:name"."""
+    return frozenset(item.strip() for item in settings.get(SUPER_USERS, "").split(";") if item.strip())
+
+
+def check_settings(draft: Draft, name: str, settings: Mapping[str, str], current: Mapping[str, str]) -> None:
+    """Raise KafkaError if the new `settings` of broker `name` ("" = all) would lock everybody out, or would act on some nodes only."""
+    changed = [key for key in ACL_SETTINGS if settings.get(key) != current.get(key)]
+    if not changed:
+        return
+    if name and any(key in settings for key in changed):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{changed[0]} belongs to the cluster; set it for all brokers: {_ADVICE}")
+    authorizer = settings.get(AUTHORIZER, "")
+    if name or not authorizer:
+        return
+    if authorizer not in AUTHORIZERS:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"There is no authorizer {authorizer!r}; the only one is {AUTHORIZERS[0]}.")
+    known = {f"User:{user}" for user in (*draft.image.users, ANONYMOUS)}
+    if not super_users(settings) & known:
+        text = "super.users names no existing user, so nobody could manage ACLs. Create one (kraft-ctl user create NAME), and set both: "
+        raise KafkaError(ErrorCode.INVALID_CONFIG, text + _ADVICE)
+
+
+class CreateAcls(OperationBase, frozen=True, omit_defaults=True):
+    """Returns one result per ACL. One that exists already is no error."""
+
+    acls: tuple[Acl, ...]
+
+    def execute(self, draft: Draft) -> OperationResult:
+        items = []
+        known = draft.image.acls
+        count = sum(map(len, known.values()))
+        added: dict[Acl, None] = {}
+        present: dict[AclKey, frozenset[Acl]] = {}  # thousands of users can have a right to the same resource
+        for acl in self.acls:
+            try:
+                _check(acl)
+                key = (acl.resource, acl.pattern, acl.name)
+                if key not in present:
+                    present[key] = frozenset(known.get(key, ()))
+                if acl not in added and acl not in present[key]:
+                    if count + len(added) >= ACLS_MAX:
+                        raise KafkaError(ErrorCode.POLICY_VIOLATION, f"The cluster has {ACLS_MAX} ACLs, its limit. Use prefixes, or delete others.")
+                    added[acl] = None
+            except KafkaError as error:
+                items.append(ItemResult.of(error))
+            else:
+                items.append(ItemResult())
+        if added:
+            draft.use_level(ACLS)
+            draft.add(r.AclsChanged(added=tuple(added)))
+        return OperationResult(items=tuple(items))
+
+
+class DeleteAcls(OperationBase, frozen=True, omit_defaults=True):
+    """Returns for each filter the ACLs that it matched. Two filters may match the same one."""
+
+    filters: tuple[AclFilter, ...]
+
+    def execute(self, draft: Draft) -> OperationResult:
+        acls = draft.image.acls
+        found = [tuple(select(acls, wanted)) for wanted in self.filters]
+        removed = dict.fromkeys(acl for matched in found for acl in matched)
+        if removed:
+            draft.add(r.AclsChanged(removed=tuple(removed)))
+        return OperationResult(items=tuple(ItemResult(acls=matched) for matched in found))
+
+
+def _check(acl: Acl) -> None:
+    """Raise KafkaError for an ACL that cannot be stored. The texts are Kafka's, where it has one."""
+    problem = ""
+    if acl.resource not in set(Resource) - {Resource.ANY, Resource.DELEGATION_TOKEN}:
+        problem = f"Invalid resourceType {acl.resource}"
+        if acl.resource == Resource.DELEGATION_TOKEN:
+            problem = "There are no delegation tokens, so they have no ACLs."
+    elif acl.pattern not in (Pattern.LITERAL, Pattern.PREFIXED):
+        problem = f"Invalid patternType {acl.pattern}"
+    elif acl.operation not in set(Operation) - {Operation.ANY}:
+        problem = f"Invalid operation {acl.operation}"
+    elif acl.permission not in (Permission.DENY, Permission.ALLOW):
+        problem = f"Invalid permissionType {acl.permission}"
+    elif not acl.name:
+        problem = "Resource name should not be empty"
+    elif acl.resource == Resource.CLUSTER and acl.name != CLUSTER_NAME:
+        problem = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
+    elif not acl.principal.startswith("User:") or acl.principal == "User:":
+        problem = f"The principal must be User:name or User:*, not {acl.principal!r}"
+    elif not acl.host:
+        problem = "The host must be an IP address or *"
+    elif max(len(acl.name), len(acl.principal) - len("User:"), len(acl.host)) > NAME_CHARACTERS_MAX:
+        problem = f"Names, principals and hosts of ACLs have at most {NAME_CHARACTERS_MAX} characters."
+    if problem:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, problem)

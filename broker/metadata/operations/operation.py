@@ -1,0 +1,16 @@
+"""Base of all operations on the metadata. `topic_operations` describes how they run."""
+
+from __future__ import annotations
+
+import msgspec
+
+from broker.errors import ErrorCode, KafkaError
+from broker.metadata.operations.draft import Draft, OperationResult
+
+
+class OperationBase(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="type", tag=lambda name: name):
+    """Base of all operations."""
+
+    def execute(self, draft: Draft) -> OperationResult:
+        """Add records to `draft` and return the result. Raises KafkaError, before it has added anything."""
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"{type(self).__name__} is not implemented")

@@ -1,0 +1,1 @@
+"""Pure functions that decide where replicas belong, and the steps that move them there."""

@@ -1,0 +1,1 @@
+"""The Raft group of `__meta` on this node: members and snapshots."""

@@ -1,0 +1,47 @@
+"""Functions of the node for administrative requests: disk usage, replica sizes, quorum of `__meta`, leadership transfers."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+from broker.handlers.broker import QuorumStatus, ReplicaSize
+from broker.metadata.planning.reconciler import TransferLeader
+from broker.node.administration.quorum import Quorum
+from broker.replicas.group_views import alive_nodes
+from broker.replicas.leadership import Leadership
+from broker.replicas.table import Replicas
+from wal.entry import META_GROUP, GroupId
+
+
+class Administration:
+    """Implements `broker.handlers.broker.Administration`. Loop thread only."""
+
+    __slots__ = ("_leadership", "_quorum", "_replicas", "log_dir")
+
+    def __init__(self, log_dir: str, replicas: Replicas, leadership: Leadership, quorum: Quorum) -> None:
+        self.log_dir = log_dir
+        self._replicas = replicas
+        self._leadership = leadership
+        self._quorum = quorum
+
+    def alive(self) -> frozenset[int]:
+        return alive_nodes(self._replicas.driver)
+
+    def transfer_leader(self, group: GroupId, leader: int, target: int) -> None:
+        self._leadership.carry_out(TransferLeader(group, leader, target, "requested by an administrator"))
+
+    def disk_bytes(self) -> tuple[int, int]:
+        usage = shutil.disk_usage(self.log_dir)
+        return usage.total, usage.free
+
+    def replica_sizes(self) -> Iterator[ReplicaSize]:
+        for group_log in list(self._replicas.store.groups.values()):  # the caller may take several turns
+            if group_log.group_id == META_GROUP or group_log.group_id in self._replicas.hidden:
+                continue  # a new topic may have the name of a deleted one
+            partition = self._replicas.by_id.get(group_log.group_id)
+            lag = max(0, partition.high_watermark - partition.log_end_offset) if partition is not None else 0
+            yield ReplicaSize(group_log.topic, group_log.partition, group_log.size_bytes, lag)
+
+    async def quorum(self) -> QuorumStatus:
+        return await self._quorum.describe()

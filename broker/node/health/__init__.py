@@ -1,0 +1,1 @@
+"""Health, status and metrics of a node and its cluster."""

@@ -1,0 +1,57 @@
+"""Whether a cluster restricts its clients, and which ports of this node let them get around that."""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from collections.abc import Mapping
+
+from broker.config import NodeConfig
+from broker.metadata.image import MetadataImage
+from broker.metadata.operations.acls import acls_are_enforced
+
+log = logging.getLogger("chronik_server")
+
+
+def restricts_clients(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> bool:
+    """Whether Kafka clients need a login, a certificate or ACLs."""
+    certificates = config.kafka_tls is not None and bool(config.kafka_tls.ca_file)
+    return certificates or bool(settings.get("sasl.enabled.mechanisms")) or acls_are_enforced(image)
+
+
+def open_ports(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> list[str]:
+    """Warnings, each as "what; what to do"."""
+    found: list[str] = []
+    if not restricts_clients(config, settings, image):
+        return found
+    if config.cluster_enabled and config.network.tls is None and not _is_loopback(config.raft_host):
+        found.append(
+            f"Kafka clients are restricted, but whoever reaches the Raft port {config.raft_port} can join the cluster and read everything; "
+            "allow it only from the other nodes, or set cluster.network.tls_cert_file (docs/security.md)"
+        )
+    if not config.admin.authentication:
+        found.append(
+            f"Kafka clients are restricted, but whoever reaches the admin port {config.admin_port} can set every password; "
+            "remove admin.authentication = false, and set admin.token"
+        )
+    return found
+
+
+class PortWarnings:
+    """Logs each warning of `open_ports` once."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    def check(self, config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> None:
+        for text in open_ports(config, settings, image):
+            if text not in self._logged:
+                self._logged.add(text)
+                log.warning("%s", text)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,234 @@
+"""Health of this node and its cluster: the one source for `/health`, `/health/ready`, the metrics and `/admin/cluster`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from broker.metadata.image import MetadataImage
+from broker.metadata.tasks import REPLACE, running_task
+from broker.node.health.disk_watch import DiskWatch
+from broker.node.health.neighbours import Follower, Neighbours, NodeReport
+from broker.node.health.problem_log import ProblemLog
+from broker.node.health.problems import (
+    DEGRADED,
+    UNHEALTHY,
+    Problem,
+    foreign_problems,
+    partition_problems,
+    quorum_problem,
+    repair_of,
+    utc,
+)
+from broker.node.health.replacement import Replacement
+from broker.node.parts.base import NodeBase
+from broker.node.parts.local_tasks import LocalTasks, TaskState
+from broker.node.parts.progress import Progress
+from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
+from broker.settings.broker import REPLACE_AFTER
+from broker.version import VERSION
+from raft.core.core import Role
+from raft.core.replica_id import node_of
+
+LAGGING_MS = 10_000
+CLOCK_SKEW_MS = 1_000
+STALL_MS = 1_000
+QUARANTINED_SHOWN_MAX = 10
+
+_STAGES = {
+    "joining": ("the node has not joined its cluster yet", "wait, or do what the next reasons say"),
+    "catching_up": ("the node is catching up with the cluster's metadata", "wait"),
+    "stopping": ("the node is stopping", "start it again"),
+}
+
+
+class Health:
+    """Finds problems from what this node knows now. Loop thread only; does not block."""
+
+    def __init__(self, base: NodeBase, progress: Progress, notes: dict[int, str]) -> None:
+        """`notes`: by task id, what each task that this node carries out is doing."""
+        self._base = base
+        self._progress = progress
+        self._notes = notes
+        self.local_tasks = LocalTasks(base)
+        self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush)
+        self._log = ProblemLog(base.node_id)
+        self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
+        self.replacement: Replacement | None = None  # while the node serves
+        self.neighbours = Neighbours(
+            base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report, base.config.network.report_interval_ms
+        )
+
+    def run(self, now_ms: int) -> None:
+        """Watch the disk and the other nodes, and log problems. Called about twice a second."""
+        self.disk.run(now_ms, self._base.tasks.spawn)
+        if self._progress.member is not None:
+            self.neighbours.run(now_ms, self.leader_id())
+        if self._progress.stage == "ready":
+            self._log.note(now_ms, self.problems())
+
+    # -- what this node knows ---------------------------------------------------------------------------------------
+
+    def alive(self) -> frozenset[int]:
+        """This node and the nodes that respond to it."""
+        member = self._progress.member
+        return alive_nodes(member.driver) if member is not None else frozenset([self._base.node_id])
+
+    def leader_id(self) -> int:
+        """Node id of the leader of `__meta`, -1 if unknown."""
+        member = self._progress.member
+        if member is None:
+            return -1
+        group = member.meta_group
+        leads = group.core.role == Role.LEADER
+        return group.leader if leads or (group.core.role == Role.FOLLOWER and member.driver.elections.leader_alive(group)) else -1
+
+    def followers(self) -> dict[int, Follower]:
+        """Members of `__meta` by node id, from its leader. Empty while there is none."""
+        leader = self.leader_id()
+        if leader == self._base.node_id:
+            return {follower.node_id: follower for follower in self._own_followers()}
+        received = self.neighbours.reports().get(leader)
+        return {follower.node_id: follower for follower in received.report.followers} if received is not None else {}
+
+    def _own_followers(self) -> tuple[Follower, ...]:
+        member, base = self._progress.member, self._base
+        if member is None or member.meta_group.core.role != Role.LEADER:
+            return ()
+        now_ms, last = base.clock.now_ms(), member.meta_group.log.last_index
+        found = []
+        for status in member.meta_group.replicas():
+            behind = max(0, last - status.match_index) if status.node != base.node_id else 0
+            # When it last had all entries. If it never had them: its last contact, or the start of this node.
+            complete_ms = next((ms for ms in (status.at_end_ms, status.contact_ms) if ms >= 0), base.started_ms)
+            found.append(Follower(status.node, status.voter, status.match_index, behind, max(0, now_ms - complete_ms) if behind else 0))
+        return tuple(found)
+
+    def report(self) -> NodeReport:
+        """What this node reports to the others."""
+        base = self._base
+        problems = tuple(self.own_problems())
+        return NodeReport(
+            VERSION,
+            base.wall_time_ms(),
+            self.disk.free_bytes,
+            problems,
+            self._own_followers(),
+            self._notes,
+            base.incarnation,
+            base.store.flushed_number,
+            tuple(self.local_tasks.states.values()),
+            bound_kafka_port=base.config.kafka_port,
+        )
+
+    def usual_time_ms(self) -> int:
+        """The wall-clock time of the nodes that respond: their median, so that one wrong clock cannot end the time of deleted topics."""
+        ahead_ms = sorted([0, *(received.clock_ahead_ms for received in self.neighbours.reports().values())])
+        return self._base.wall_time_ms() + ahead_ms[(len(ahead_ms) - 1) // 2]
+
+    def task_notes(self) -> Mapping[int, str]:
+        """What the running tasks are doing, by task id, from the leader of `__meta`, which carries them out."""
+        if self.leader_id() == self._base.node_id:
+            return self._notes
+        received = self.neighbours.reports().get(self.leader_id())
+        return received.report.task_notes if received is not None else {}
+
+    def tasks_of_nodes(self) -> list[TaskState]:
+        """The tasks of this node and of the others that respond, the oldest first."""
+        reported = [task for received in self.neighbours.reports().values() for task in received.report.tasks]
+        return sorted([*self.local_tasks.states.values(), *reported], key=lambda task: (task.started_ms, task.id))
+
+    # -- problems ---------------------------------------------------------------------------------------------------
+
+    def problems(self) -> list[Problem]:
+        """All problems; those that keep this node from serving come first."""
+        found = self.own_problems() + self._cluster_problems()
+        return sorted(found, key=lambda problem: problem.severity != UNHEALTHY)
+
+    def own_problems(self) -> list[Problem]:
+        """Problems of this node itself. The other nodes show them, too."""
+        base, progress, node = self._base, self._progress, self._base.node_id
+        found = []
+        if progress.stage != "ready":
+            text, action = _STAGES[progress.stage]
+            found = [Problem(progress.stage, UNHEALTHY, text, action, node)]
+            found += [Problem(progress.stage, UNHEALTHY, reason, "", node) for reason in progress.reasons]  # they say themselves what to do
+        if base.failure.error.done():
+            text = f"the node is stopping after an error: {base.failure.error.result()}"
+            found.append(Problem("failed", UNHEALTHY, text, "see the end of its log", node))
+        flushing_ms = progress.member.driver.flushing.running_ms if progress.member is not None else 0
+        found += [msgspec.structs.replace(problem, node_id=node) for problem in self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])]
+        if base.memory.lasting:
+            text = "the memory budget is short; connections that hold much memory are not read"
+            found.append(Problem("memory_short", DEGRADED, text, "see docs/limits.md; the log names the largest users", node))
+        trash = base.image().trash  # their damaged replicas are rebuilt when they are restored
+        damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash]
+        quarantined = [f"{log.topic}-{log.partition} is quarantined: {log.quarantined}" for log in damaged_logs]
+        action = "it is rebuilt from other replicas if there are any; otherwise see docs/membership.md"
+        found += [Problem("quarantined", DEGRADED, text, action, node) for text in quarantined[:QUARANTINED_SHOWN_MAX]]
+        if progress.member is not None:
+            action = "the replica is rebuilt within minutes if a majority of others is in sync; otherwise restore or add some"
+            damaged = [*progress.member.scrubbing.waiting.values()][:QUARANTINED_SHOWN_MAX]
+            found += [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {one.error}", action, node) for one in damaged]
+        if self.replacement is not None:
+            found += self.replacement.problems
+        return found + self._stall()
+
+    def _stall(self) -> list[Problem]:
+        pause_ms, at_ms = self._base.watchdog.longest_pause.get()
+        if pause_ms < STALL_MS:
+            return []
+        ago_s = (self._base.clock.now_ms() - at_ms) // 1000
+        text = f"the event loop was blocked for {pause_ms} ms, {ago_s} s ago; nothing was served meanwhile"
+        return [Problem("loop_stalled", DEGRADED, text, "the log names the cause (event loop paused)", self._base.node_id)]
+
+    def _cluster_problems(self) -> list[Problem]:
+        member, base = self._progress.member, self._base
+        if member is None or self._progress.stage == "stopping":
+            return []
+        membership = member.meta_group.core.membership
+        voters = {node_of(replica) for replica in membership.voters}
+        quorum = quorum_problem(voters, self.alive(), self.leader_id()) if voters else None
+        found = [quorum] if quorum is not None else []
+        for node, absence in sorted(self.neighbours.absent.items()):
+            where = f"node {node} ({base.links.peers.get(node, '')})"
+            text = f"{where} has not responded since {utc(absence.since_ms)}" + (f": {absence.why}" if absence.why else "")
+            found.append(Problem("node_unreachable", DEGRADED, text, repair_of(node), node))
+        task = running_task(base.image())
+        if task is not None and task.kind == REPLACE:
+            text = f"node {task.node_id} has been away for longer than {REPLACE_AFTER}, so its replicas are being rebuilt on other nodes"
+            found.append(
+                Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run kraft-ctl task cancel {task.task_id}", task.node_id)
+            )
+        return found + self._partition_problems() + self._lagging() + self._reported()
+
+    def _partition_problems(self) -> list[Problem]:
+        """Computed again only when a broker, an assignment, a leader or an isr has changed."""
+        image, leaders = self._base.image(), self._base.leaders
+        seen, version, found = self._cached
+        if seen.topics is not image.topics or seen.brokers is not image.brokers or version != leaders.version:
+            found = partition_problems(image, leaders)
+            self._cached = (image, leaders.version, found)
+        return found
+
+    def _lagging(self) -> list[Problem]:
+        found = []
+        for node, follower in sorted(self.followers().items()):
+            if node in self.neighbours.absent or follower.lag_entries <= CATCH_UP_ENTRIES or (follower.voter and follower.lag_ms < LAGGING_MS):
+                continue
+            text = f"node {node} lacks {follower.lag_entries} entries of the metadata, for {follower.lag_ms / 1000:.0f} s"
+            found.append(Problem("replica_lagging" if follower.voter else "learner", DEGRADED, text, "wait; if it grows, check its disk", node))
+        return found
+
+    def _reported(self) -> list[Problem]:
+        """Problems that other nodes report about themselves, and clocks that differ."""
+        reports = self.neighbours.reports()
+        found = foreign_problems({node: received.report.problems for node, received in reports.items()})
+        for node, received in sorted(reports.items()):
+            ahead_ms = received.clock_ahead_ms
+            if abs(ahead_ms) > CLOCK_SKEW_MS + received.round_trip_ms:
+                where = f"{abs(ahead_ms) / 1000:.1f} s {'ahead of' if ahead_ms > 0 else 'behind'} that of node {self._base.node_id}"
+                action = "synchronise the clocks (NTP); timestamps of records and retention depend on them"
+                found.append(Problem("clock_skew", DEGRADED, f"the clock of node {node} is {where}", action, node))
+        return found

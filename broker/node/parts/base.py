@@ -1,0 +1,125 @@
+"""Parts of a node that exist before it joins its cluster: recovered logs, disk, clock, settings, network, and the metadata image."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from crc32c import crc32c
+
+from broker.config import NodeConfig
+from broker.io.environment import Environment
+from broker.io.failure import Failure
+from broker.io.links import Links
+from broker.io.machine import memory_budget_bytes, raise_descriptor_limit
+from broker.io.recent import RecentMaximum
+from broker.io.tasks import Tasks
+from broker.io.watchdog import LoopWatchdog
+from broker.memory import MemoryBudget
+from broker.metadata.image import MetadataImage
+from broker.metadata.joining.identity import IdentityStore
+from broker.metadata.leaders import LeaderTable
+from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.machine import MetadataMachine
+from broker.network.phases import Sampler
+from broker.network.pressure import Pressure
+from broker.network.stats import NetworkStats
+from broker.records.reader import newest_timestamp
+from broker.settings import int_setting
+from broker.settings.live import LiveSettings, static_settings
+from wal.errors import DataDirectoryError
+from wal.filesystem import write_durably
+from wal.logs.store import WalStore
+from wal.metrics import Histogram
+from wal.segments.rewriting import WORK_DIRECTORY
+from wal.settings import profile_limits
+from wal.twofold import copy_of, read_twofold
+
+INCARNATION_FILE = "incarnation"
+FLUSH_BUCKETS_MS = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000)
+
+
+class NodeBase:
+    """The constructor recovers the logs and blocks meanwhile. Its errors are explained to the user by `cli.exits`."""
+
+    def __init__(self, config: NodeConfig, environment: Environment) -> None:
+        self.descriptors = raise_descriptor_limit()
+        self.config = config
+        self.node_id = config.node_id
+        self.settings = LiveSettings(static_settings(config), config.node_id)
+        self.clock, self.wall_time_ms = environment.clock, environment.wall_time_ms
+        self.started_ms = self.clock.now_ms()
+        self.files = environment.files
+        self.directory = str(config.data_dir)
+        self.identities = IdentityStore(self.files, self.directory)
+        self.memory = MemoryBudget(memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes"), environment.wal.memory_limit))
+        entries, size = profile_limits(config.storage.profile)
+        entries = config.storage.commit_batch_entries or entries
+        settings = replace(environment.wal, segment_bytes=config.storage.segment_size_bytes, flush_entries_max=entries, flush_bytes_max=size)
+        settings = replace(settings, cache_bytes=self.memory.part(config.storage.log_cache_bytes))
+        settings = replace(settings, overhead_bytes_max=min(settings.overhead_bytes_max, self.memory.limit_bytes // 16))
+        self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
+        self.store.access.now_ms = self.clock.now_ms
+        self.incarnation = self._next_incarnation()
+        self.disk = environment.open_disk()
+        start = environment.start_helper
+        self.start_helper = partial(start, f"{self.directory}/{WORK_DIRECTORY}") if start is not None else None
+        self.random = environment.random
+        self.stats = NetworkStats()
+        self.sampler = Sampler()
+        self.flush_ms = Histogram(FLUSH_BUCKETS_MS)
+        self.slowest_flush = RecentMaximum(self.clock)
+        self.pressure = Pressure()
+        self.watchdog = LoopWatchdog(self.clock, self.stats.take_busiest, lambda: self.stats.busiest_ns // 1_000_000, environment.thread_time)
+        self.leaders = LeaderTable(config.node_id)
+        self.failure = Failure(environment.loop)
+        self.tasks = Tasks(self.failure.fail)
+        self.machine = MetadataMachine()
+        self.links = Links(config, self.random, self.failure.fail, environment.connect)
+        self.controller = Controller(self.node_id, self.machine, self.links.call, self.clock, self.random_id)
+
+    def image(self) -> MetadataImage:
+        return self.machine.image
+
+    def random_id(self) -> bytes:
+        return self.random.randbytes(16)
+
+    def flush_now(self) -> None:
+        """Write and fsync all staged entries. Blocks; only for the start of the node."""
+        while (job := self.store.next_flush()) is not None:
+            job.run()
+            job.complete()
+
+    def _next_incarnation(self) -> int:
+        """Increment the number of starts, which is stored in separate files. It never decreases, or the cluster would take this process for an old
+        one."""
+        found, problem = read_twofold(self.files, f"{self.directory}/{INCARNATION_FILE}", _decode_incarnation)
+        if problem and not found:
+            raise DataDirectoryError(f"{problem}; restore it, or remove this node from the cluster and start it with an empty data directory")
+        return self._save_incarnation(max(found, default=0) + 1)
+
+    def _save_incarnation(self, incarnation: int) -> int:
+        path, number = f"{self.directory}/{INCARNATION_FILE}", str(incarnation).encode()
+        write_durably(self.files, copy_of(path), number + b" %08x\n" % crc32c(number))
+        write_durably(self.files, path, number)  # without a checksum, so that earlier versions can read it
+        return incarnation
+
+    def continue_incarnations(self, generation: int) -> None:
+        """Put the data directory's generation into the upper 32 bits, so that a replaced directory does not repeat the lost one's incarnations."""
+        if self.incarnation >> 32 < generation:
+            self.incarnation = self._save_incarnation((generation << 32) + (self.incarnation & 0xFFFFFFFF))
+            self.links.set_incarnation(self.incarnation)
+
+
+def _decode_incarnation(data: bytes) -> int:
+    """The number, followed by its checksum in the copy."""
+    number, _, checksum = data.decode("ascii").partition(" ")
+    if checksum and checksum != f"{crc32c(number.encode()):08x}\n":
+        raise ValueError("its checksum is wrong")
+    return int(number)
+
+
+def number(settings: LiveSettings, name: str, default: int) -> int:
+    """An integer setting."""
+    value = settings.get(name)
+    return value if isinstance(value, int) else default

@@ -1,0 +1,201 @@
+"""Watches how far the consumer groups of this node's coordinators are behind, for metrics and the admin API.
+
+Every few seconds it compares the committed offsets with the ends of their partitions. After a change of coordinator, the new one knows only the last
+commit of each partition, so `stalled` and `warning` take some commits to appear again. Loop thread only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+import msgspec
+
+from broker.coordinator.groups.lag import Commit, History, LagStatus
+from broker.coordinator.groups.machine import GroupsMachine
+from broker.coordinator.groups.records import StoredOffset
+from broker.io.links import Links
+from broker.io.tasks import Tasks
+from broker.metadata.image import MetadataImage
+from broker.metadata.operations.controller import sleep
+from broker.replicas.ends import End, PartitionEnds
+from raft.api import Clock
+from wal.entry import GroupId
+
+METHOD_LAG = "group.lag"
+INTERVAL_MS = 5_000
+"""Consumers commit every five seconds by default."""
+OFFSETS_PER_TURN = 500
+OFFSETS_PER_SECOND = 500
+"""With more than 2,500 offsets, there is more time between two rounds."""
+OFFSETS_MAX = 20_000
+"""Committed offsets that a node watches. Each takes up to 2 KB."""
+CALL_TIMEOUT_MS = 3_000
+
+
+class PartitionLag(msgspec.Struct, frozen=True):
+    """`lag_ms`: age of the oldest unread record by its timestamp, 0 if there is none, None if unknown."""
+
+    topic: str
+    partition: int
+    offset: int
+    end_offset: int
+    lag: int
+    lag_ms: int | None
+    status: str
+
+
+class GroupLag(msgspec.Struct, frozen=True):
+    """`state`: that of the group's members, as in Kafka. `lag`: sum, `lag_ms`: maximum, `status`: the worst of all partitions."""
+
+    group: str
+    state: str
+    status: str
+    lag: int
+    lag_ms: int
+    partitions: tuple[PartitionLag, ...] = ()
+
+
+class _Watched(msgspec.Struct):
+    """A committed offset of this round."""
+
+    group: str
+    topic: str
+    partition: int
+    id: GroupId
+    value: StoredOffset
+
+
+_decoder = msgspec.msgpack.Decoder(list[GroupLag])
+_Key = tuple[str, str, int]
+
+
+class ConsumerLag:
+    """`groups`: those that this node coordinates, as of the last round."""
+
+    def __init__(
+        self,
+        coordinators: Callable[[], Sequence[GroupsMachine]],
+        ends: PartitionEnds,
+        image: Callable[[], MetadataImage],
+        clock: Clock,
+        wall_time_ms: Callable[[], int],
+    ) -> None:
+        self._coordinators = coordinators
+        self._ends = ends
+        self._image = image
+        self._clock = clock
+        self._wall_time_ms = wall_time_ms
+        self._histories: dict[_Key, History] = {}
+        self._times: dict[_Key, tuple[int, int]] = {}  # committed offset, timestamp of the record there
+        self._next_ms = 0
+        self._busy = False
+        self.groups: Mapping[str, GroupLag] = {}
+
+    def run(self, now_ms: int, tasks: Tasks) -> None:
+        """Called about twice a second."""
+        if not self._busy and now_ms >= self._next_ms:
+            self._busy = True
+            tasks.spawn(self._round())
+
+    async def _round(self) -> None:
+        try:
+            await self.refresh()
+        finally:
+            self._busy = False
+            self._next_ms = self._clock.now_ms() + max(INTERVAL_MS, 1000 * len(self._histories) // OFFSETS_PER_SECOND)
+
+    async def refresh(self) -> None:
+        """Look at all groups once."""
+        watched, states = await self._collect()
+        wanted = {(one.id, one.value.offset if self._time_of(one) is None else -1) for one in watched}
+        found = await self._ends.find(sorted(wanted))
+        ends = {group: end.high_watermark for (group, _), end in found.items()}
+        by_group: dict[str, list[PartitionLag]] = {group: [] for group in states}
+        worst = dict.fromkeys(states, LagStatus.OK)
+        histories, times = {}, {}
+        for place, one in enumerate(watched):
+            if place and not place % OFFSETS_PER_TURN:
+                await sleep(self._clock, 0)
+            key = one.group, one.topic, one.partition
+            history = histories[key] = self._histories.get(key) or History()
+            time_ms = self._time_of(one)
+            if time_ms is None:
+                time_ms = found.get((one.id, one.value.offset), End(-1, -1)).time_ms
+            if time_ms >= 0:
+                times[key] = one.value.offset, time_ms
+            if one.id in ends:
+                status, lag = self._judge(one, history, ends[one.id], time_ms)
+                by_group[one.group].append(lag)
+                worst[one.group] = max(worst[one.group], status)
+        self._histories, self._times = histories, times
+        self.groups = {group: _summary(group, states[group], worst[group], partitions) for group, partitions in by_group.items()}
+
+    def _time_of(self, one: _Watched) -> int | None:
+        """Timestamp of the oldest unread record, if it is known from an earlier round."""
+        offset, time_ms = self._times.get((one.group, one.topic, one.partition), (-1, -1))
+        return time_ms if offset == one.value.offset else None
+
+    async def _collect(self) -> tuple[list[_Watched], dict[str, str]]:
+        """The committed offsets of existing topics, and the state of each group."""
+        watched: list[_Watched] = []
+        states: dict[str, str] = {}
+        turn = 0
+        for machine in self._coordinators():
+            for group, entry in list(machine.state.entries.items()):
+                if len(watched) >= turn + OFFSETS_PER_TURN:
+                    turn = len(watched)
+                    await sleep(self._clock, 0)
+                members = machine.rebalancer.find(group)
+                states[group] = members.state.value if members is not None else "Empty"
+                topics = self._image().topics
+                for name, number, value in entry.all_offsets():
+                    topic = topics.get(name)
+                    if topic is not None and 0 <= number < len(topic.partitions) and value.topic_id in (b"", topic.topic_id):
+                        watched.append(_Watched(group, name, number, topic.partitions[number].group_id, value))
+        return watched[:OFFSETS_MAX], states
+
+    def _judge(self, one: _Watched, history: History, end_offset: int, time_ms: int) -> tuple[LagStatus, PartitionLag]:
+        now_ms, wall_ms, value = self._clock.now_ms(), self._wall_time_ms(), one.value
+        lag = max(0, end_offset - value.offset)
+        committed_ms = now_ms - max(0, wall_ms - value.commit_timestamp_ms)
+        history.observe(value.record_offset, Commit(committed_ms, value.offset, lag), now_ms)
+        status = history.status(now_ms)
+        lag_ms = 0 if not lag else max(0, wall_ms - time_ms) if time_ms >= 0 else None
+        return status, PartitionLag(one.topic, one.partition, value.offset, end_offset, lag, lag_ms, status.name.lower())
+
+
+def _summary(group: str, state: str, status: LagStatus, partitions: Sequence[PartitionLag]) -> GroupLag:
+    partitions = sorted(partitions, key=lambda one: (one.topic, one.partition))
+    lag, lag_ms = sum(one.lag for one in partitions), max((one.lag_ms or 0 for one in partitions), default=0)
+    return GroupLag(group, state, status.name.lower(), lag, lag_ms, tuple(partitions))
+
+
+class GroupLags:
+    """The lag of all groups of the cluster, from the nodes that coordinate them. `alive()`: this node and those that respond."""
+
+    def __init__(self, node_id: int, own: Callable[[], Mapping[str, GroupLag]], links: Links, alive: Callable[[], frozenset[int]]) -> None:
+        self._node_id = node_id
+        self._own = own
+        self._links = links
+        self._alive = alive
+        links.serve(METHOD_LAG, self._serve)
+
+    async def _serve(self, _sender: int, payload: bytes) -> bytes:
+        return msgspec.msgpack.encode(self._find(payload.decode()))
+
+    def _find(self, group: str) -> list[GroupLag]:
+        """One group with its partitions, or for "" all groups without them."""
+        groups = self._own()
+        if not group:
+            return [msgspec.structs.replace(one, partitions=()) for one in groups.values()]
+        return [groups[group]] if group in groups else []
+
+    async def find(self, group: str = "") -> list[GroupLag]:
+        """One group with its partitions, or for "" all groups without them. Groups of nodes that do not respond are missing."""
+        found = self._find(group)
+        for node in sorted(self._alive() - {self._node_id}):
+            try:
+                found += _decoder.decode(await self._links.call(node, METHOD_LAG, group.encode(), CALL_TIMEOUT_MS))
+            except (OSError, msgspec.MsgspecError):
+                continue  # it has just stopped, or has another version
+        return sorted(found, key=lambda one: one.group)

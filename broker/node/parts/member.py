@@ -1,0 +1,284 @@
+"""Parts of a node that exist once it belongs to a cluster: Raft driver, replicas, coordinators and periodic work, created in order of dependency."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+
+from broker.coordinator.coordination import Coordination
+from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
+from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
+from broker.io.links import Links
+from broker.metadata.image import MetadataImage
+from broker.metadata.joining.identity import Identity
+from broker.metadata.operations.draft import ControllerPolicy
+from broker.metadata.replication.group import MetaGroup, SnapshotLimits
+from broker.metadata.replication.membership import MetaMembers
+from broker.metadata.replication.snapshots import SnapshotFiles
+from broker.node.parts.base import NodeBase
+from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
+from broker.node.parts.events import NodeEvents
+from broker.node.parts.tracing import Tracing
+from broker.partition.config import TopicConfig
+from broker.partition.context import PartitionContext
+from broker.partition.partition import Partition
+from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
+from broker.records.expansion import ExpansionLimit
+from broker.replicas.agreement import METHOD_COMPACTED, Agreement
+from broker.replicas.attention import Attention
+from broker.replicas.cleaning import Cleaning
+from broker.replicas.converted import ConvertedTopics
+from broker.replicas.copying import Copying
+from broker.replicas.deletion import Deletions
+from broker.replicas.ends import PartitionEnds
+from broker.replicas.expiry import ProducerSweep
+from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
+from broker.replicas.group_views import alive_nodes
+from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
+from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
+from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
+from broker.replicas.move_limits import MoveLimits
+from broker.replicas.ranges import RangeSwitch
+from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
+from broker.replicas.repair import DamagedFiles, Repair
+from broker.replicas.retention import Retention
+from broker.replicas.scrubbing import Limits, ProgressFile, Scrubbing
+from broker.replicas.starts import LogStarts
+from broker.replicas.table import Replicas
+from broker.replicas.throttling import METHOD_SHARE, Throttling
+from broker.replicas.unreachable import UnreachableLeaders
+from broker.settings import int_setting
+from broker.settings.broker import KEEP_DELETED
+from raft.core.core import CoreLimits, Role
+from raft.driver import Driver, DriverSettings, World
+from raft.group import RaftGroup
+from raft.peer import Timing
+from raft.wire import NodeIdentity
+from wal.entry import META_GROUP, GroupId
+from wal.snapshot import SnapshotStore
+
+
+class Member:
+    """Created when `__meta` is on disk. The constructor opens all recovered groups; `serve` starts the periodic work."""
+
+    def __init__(self, base: NodeBase, identity: Identity, usual_time_ms: Callable[[], int]) -> None:
+        """`usual_time_ms`: see `Health`."""
+        self._base = base
+        self.identity = identity
+        config, store, clock = base.config, base.store, base.clock
+        pending_bytes_max = base.memory.part(config.raft.max_pending_bytes)
+        memory = self.memory = MemoryWatch(store, base.pressure, clock, base.memory.account(LOG), pending_bytes_max)
+        self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
+        self.driver.catching_up.report_memory = base.memory.account("followers").set
+        base.failure.stop_first(self.driver.stop)
+        base.machine.policy = _policy(base, self.driver, usual_time_ms)
+
+        surroundings = NodeContext(base.node_id, clock, base.wall_time_ms, base.settings, base.image, base.leaders)
+        self.transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
+        internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(config.seeds))
+        self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms)
+        self.coordination.add(TRANSACTIONS_TOPIC, self.transactions.observe)
+        self.coordination.groups.fit_to_budget(base.memory, "group requests")
+        self.transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
+        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
+        context = PartitionContext(
+            clock=clock,
+            wall_time_ms=base.wall_time_ms,
+            disk_full=lambda: store.disk_full,
+            pending_bytes_changed=memory.pending_bytes_changed,
+            node_id=base.node_id,
+            read_cache=_read_cache(base, memory),
+            observe=self.coordination.observe,
+            verify=self.transactions.service.verifier.verify,
+            run_on_thread=base.disk.submit_records,
+            expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
+            overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
+            check_retention=self.retention.check_soon,
+            journal_full=lambda: store.disk_full and store.memory_is_short(),
+        )
+        snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression, config.storage.snapshots_kept)
+        files = SnapshotFiles(base.files, snapshots)
+        self.starts = LogStarts(self.driver, files, base.links.send_snapshot)
+
+        def topic_config(configs: Mapping[str, str]) -> TopicConfig:
+            return TopicConfig.parse(configs, base.settings, config.storage.segment_size_bytes)
+
+        self.replicas = Replicas(self.driver, store, base.leaders, context, topic_config, identity.generation, self.starts)
+
+        limits = SnapshotLimits(config.raft.snapshot_log_size_threshold, config.raft.log_compaction_threshold)
+        self.meta = MetaGroup(self.driver, base.machine, base.leaders, files, base.disk, base.links.send_snapshot, limits)
+        self.meta_group = self.meta.open(store.groups[META_GROUP], max(identity.generation, identity.meta_generation))
+        self.meta_members = MetaMembers(self.meta_group, base.links.address_of)
+        self.replicas.open_recovered(base.image(), {GroupId(group): number for group, number in identity.replica_generations})
+
+        self.leadership = Leadership(self.driver, base.leaders, base.image, base.settings, base.links, base.tasks)
+        self._reassignments = Reassignments(self.replicas, self.leadership, base.controller, base.image, base.links, base.tasks)
+        self._repair = Repair(self.replicas, base.controller, base.image, base.links, base.tasks, DamagedFiles(base.directory, base.disk))
+        self._throttling = Throttling(self.driver, self.replicas.by_id, base.settings, MoveLimits(base.image, base.leaders), base.links, base.tasks)
+        base.leaders.add_listener(self._throttling.update)
+        self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
+        self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
+        self._full_disk = FullDisk(store, self.driver, base.leaders, self.leadership, base.links, base.tasks)
+        self._unreachable = UnreachableLeaders(
+            base.leaders, lambda: alive_nodes(self.driver), lambda: frozenset(self.driver.peers), base.links, base.tasks
+        )
+        self._lag_warnings = LagWarnings(self.driver)
+        self.attention = Attention(self.driver, base.image, self._is_at_rest)
+        self.copying = Copying(self.driver)
+        self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
+        self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
+        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
+        self.consumer_lag, self.lags, self.tracing = self._observers(base)
+        self.scrubbing = _scrubbing(base)
+        self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
+        self._housekeeping = self._periodic_work()
+        self._serve_calls(base.links)
+
+    def _periodic_work(self) -> Housekeeping:
+        """The essential jobs change replicas or the members of partitions."""
+        essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
+        optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
+        optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact]
+        return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
+
+    def _serve_calls(self, links: Links) -> None:
+        """Serve requests of other members."""
+        links.serve(METHOD_CHANGE, self.leadership.serve_transfer)
+        links.serve(METHOD_HOLD, self.leadership.serve_hold)
+        links.serve(METHOD_IS_MEMBER, self._reassignments.serve_is_member)
+        links.serve(METHOD_COMPACTED, self._agreement.serve)
+        links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
+        links.serve(METHOD_SHARE, self._throttling.serve_share)
+
+    def _observers(self, base: NodeBase) -> tuple[ConsumerLag, GroupLags, Tracing]:
+        """Consumer lag as this node knows it, consumer lag of the cluster, and traces of requests."""
+
+        def alive() -> frozenset[int]:
+            return alive_nodes(self.driver)
+
+        partitions, links = self.replicas.by_id, base.links
+        ends = PartitionEnds(base.node_id, partitions, base.leaders, links, base.clock)
+        own = ConsumerLag(self.coordination.groups.leading, ends, base.image, base.clock, base.wall_time_ms)
+        tracing = Tracing(base.sampler, partitions, base.image, links, alive, base.clock, base.node_id)
+        return own, GroupLags(base.node_id, lambda: own.groups, links, alive), tracing
+
+    def _partition(self, group: GroupId) -> Partition | None:
+        """For markers of transactions, which also end in deleted topics that can be restored."""
+        return self.replicas.by_id.get(group) or self.replicas.hidden.get(group)
+
+    def memory_parts(self) -> dict[str, tuple[int, int]]:
+        """(used bytes, limit) of the parts that have a limit of their own."""
+        store, groups, transactions = self._base.store, self.coordination.groups, self.transactions.service.coordinators
+        return {
+            "log cache": (store.cache.size_bytes, store.settings.cache_bytes),
+            "pending entries": (self.memory.pending_bytes, self.memory.pending_bytes_max),
+            "state machine of groups": (groups.memory_bytes(), groups.stored_bytes_max),
+            "state machine of transactions": (transactions.memory_bytes(), transactions.stored_bytes_max),
+        }
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """Apply a new metadata image."""
+        if old.broker_configs is not new.broker_configs and self._base.settings.update(new.broker_configs):
+            self.replicas.configure_all(new)  # settings of brokers are the defaults of topics
+        self.replicas.on_image(old, new)
+        if old.broker_configs is not new.broker_configs or old.topics is not new.topics or old.tasks is not new.tasks:
+            self._throttling.check_all(self._base.clock.now_ms())
+        self.coordination.on_image(old, new)
+
+    def serve(self) -> None:
+        """The node is registered, and its metadata image is current: create missing replicas and start the periodic work."""
+        self.replicas.metadata_is_current(self._base.image())
+        self._housekeeping.start()
+        self.transactions.service.start()
+
+    async def stop(self) -> None:
+        """Stop the periodic work and transfer leaderships to other nodes."""
+        self._housekeeping.stop()
+        self.transactions.service.stop()
+        if not self.driver.stopped:
+            await self.leadership.hand_over()
+        self._base.tasks.stop()
+
+    # -- periodic work --------------------------------------------------------------------------------------------
+
+    def _is_at_rest(self, group: RaftGroup, gone: Set[int]) -> bool:
+        """Whether the ISR and the members of a group do not change as time passes. If this node does not lead it, its leader cares for them; `__meta`
+        and the partitions of deleted topics have none that matter here."""
+        if group.core.role != Role.LEADER or group.group_id not in self.replicas.by_id:
+            return True
+        return self._reassignments.is_settled(group) and self.replicas.is_stable(group, gone)
+
+    def _watch_groups(self, _now_ms: int) -> Iterator[None]:
+        return self.attention.visit(self._look_at)
+
+    def _look_at(self, groups: Sequence[RaftGroup]) -> None:
+        self.replicas.sweep_isr(groups)
+        self._lag_warnings.run(groups)
+        self._reassignments.lead(groups)
+        self._throttling.update_listed(groups)  # directly after new replicas were added
+        self._producer_sweep.note_active(groups)
+
+    def _watch_meta(self, now_ms: int) -> None:
+        self.meta.maybe_snapshot(self.meta_group)
+        self.meta.publish_isr(self.meta_group, now_ms, int_setting(self._base.settings, "replica.lag.time.max.ms"))
+
+    def _delete_old(self, now_ms: int) -> None:
+        if self._converted.pending:
+            self._converted.run()
+        else:
+            self.retention.run(now_ms, self.replicas.by_id)
+
+    def _scrub(self, _now_ms: int) -> None:
+        self.scrubbing.run(self.replicas.by_id)
+
+    def _holders(self, group: GroupId) -> frozenset[int]:
+        return self._base.image().holders(group)
+
+    def _compact(self, now_ms: int) -> None:
+        self._ranges.run(now_ms, self.replicas.by_id.values(), self.cleaning.passes)
+        self.cleaning.run(now_ms, self.replicas.by_id)
+
+    def _agree(self, now_ms: int) -> None:
+        self._agreement.run(now_ms, self.replicas.by_id)
+
+    def _reconcile(self, now_ms: int) -> Iterator[None]:
+        if self._base.machine.serving:
+            yield from self.leadership.reconcile(now_ms)
+
+
+def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) -> ControllerPolicy:
+    return ControllerPolicy(
+        default_partitions=int_setting(base.settings, "num.partitions"),
+        default_replication_factor=int_setting(base.settings, "default.replication.factor"),
+        available=lambda: alive_nodes(driver),
+        keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),
+        wall_time_ms=usual_time_ms,
+    )
+
+
+def _read_cache(base: NodeBase, watch: MemoryWatch) -> ReadCache:
+    """Like the log cache, it shrinks when memory is short."""
+    cache = ReadCache(base.memory.part(READ_CACHE_BYTES), base.memory.account(READ_CACHE).add)
+    base.memory.subscribe(CacheShrinker(base.memory, (base.store.cache, cache), watch.check, base.clock).changed)
+    return cache
+
+
+def _scrubbing(base: NodeBase) -> Scrubbing:
+    storage = base.config.storage
+    lag_ms = int_setting(base.settings, "replica.lag.time.max.ms")
+    limits = Limits(storage.scrub_bytes_per_second, 1000 * storage.scrub_interval_s, lag_ms)
+    checked = ProgressFile(base.files, base.directory, base.disk)
+    return Scrubbing(base.node_id, base.clock, base.wall_time_ms, limits, base.leaders.others_in_sync, checked)
+
+
+def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
+    config, raft = base.config, base.config.raft
+    message_bytes = config.network.max_message_size_bytes
+    timing = Timing(raft.heartbeat_interval_ms, raft.election_timeout_ms, raft.election_timeout_ms_max)
+    limits = CoreLimits(message_bytes, raft.max_in_flight if raft.enable_pipeline else 1, 64 << 20, raft.max_payload_entries)
+    world = World(base.clock, base.sampler.timed(base.disk), base.links, base.random)
+    own = NodeIdentity(bytes.fromhex(identity.cluster_id), base.node_id, base.incarnation)
+    settings = DriverSettings(
+        timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
+    )
+    settings = settings._replace(waited_ms=base.clock.now_ms() - base.started_ms, max_catch_up_bytes=base.memory.part(settings.max_catch_up_bytes))
+    return Driver(own, base.store, world, settings, events)

@@ -1,0 +1,1 @@
+"""Web services of a node, which run in a helper process as Kafka clients."""

@@ -1,0 +1,45 @@
+"""The process of the live feed takes connections from its node."""
+
+import asyncio
+import socket
+from unittest.mock import Mock
+
+import pytest
+from uvicorn.config import Config
+from uvicorn.server import ServerState
+
+from gateway.live.process import Connection, Server
+from tests.conditions import until
+
+
+async def test_all_waiting_connections_are_taken_in_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    taken: list[None] = []
+
+    async def close(_server: Server, connection: socket.socket, _handover: object) -> None:
+        taken.append(connection.close())
+
+    monkeypatch.setattr(Server, "_open", close)
+    node, own = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with node, own, socket.socket() as client:
+        for _ in range(8):
+            socket.send_fds(node, [b"{}"], [client.fileno()])
+        Server(own)
+        await until(lambda: taken)
+        asyncio.get_running_loop().remove_reader(own)
+    assert len(taken) == 8
+
+
+@pytest.mark.parametrize("first_byte", [b"\x89", b"\x00"], ids=["pings whose answers are not read", "empty fragments"])
+async def test_endless_frames_end_the_connection(first_byte: bytes) -> None:
+    connection = Connection(Config(lambda _scope, _receive, _send: asyncio.sleep(0), interface="asgi3", log_config=None), ServerState(), {})
+    connection.connection_made(transport := Mock(get_extra_info=lambda _: None))
+    head = b"GET /live HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    connection.data_received(head + b"Sec-WebSocket-Key: " + b"A" * 22 + b"==\r\n\r\n")
+    await connection.send({"type": "websocket.accept"})
+    connection.pause_writing()
+    empty = b"\x80\0\0\0\0"
+    connection.data_received(b"\x01" + empty + (first_byte + empty) * 100)
+    assert not transport.abort.called
+    connection.data_received((first_byte + empty) * 5000)
+    assert transport.abort.called
+    connection.connection_lost(None)

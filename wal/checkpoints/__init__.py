@@ -1,0 +1,1 @@
+"""Checkpoint and catalog files: the state of all logs as of one flush."""

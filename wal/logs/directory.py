@@ -1,0 +1,212 @@
+"""Opens a data directory: takes its lock, checks its format file and recovers its logs.
+
+Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`, `journal_mark`,
+`wal/<topic>/wal_<partition>_<segment>.log`, `.idx`, `raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied
+here). A new directory gets its format file last: if the file exists, the directory is complete.
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+
+from crc32c import crc32c
+
+from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, load_checkpoint, write_checkpoint
+from wal.errors import DamageError, DataDirectoryError
+from wal.filesystem import FileSystem, Lock, check_space, read_file
+from wal.journal.journal import JournalFile, journal_number
+from wal.journal.mark import read_mark
+from wal.journal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, scan_file, scan_journal
+from wal.logs.converted import write_converted
+from wal.logs.orphans import find_orphans
+from wal.segments.rewriting import WORK_DIRECTORY
+from wal.segments.segment import segment_name
+from wal.settings import BLOCK_BYTES, WalSettings
+from wal.twofold import read_twofold, write_twofold
+
+FORMAT_MAGIC = b"CHRNDATA"
+FORMAT_VERSION = 2
+"""To change the format follow the numbered guide in docs/formats/README.md."""
+RANGES_VERSION = 3
+"""Of a directory whose logs may have ranges (`wal.gaps`). Until then a node can go back to a release that knows none."""
+
+_FORMAT = struct.Struct("<8sHHIQ")
+_CRC = struct.Struct("<I")
+
+
+@dataclass(slots=True)
+class OpenedDirectory:
+    """Result of `open_directory`. `files`: all journal files with their generation (0: free)."""
+
+    lock: Lock
+    salt: int
+    checkpoint: Checkpoint
+    sequence: int
+    problem: str
+    files: list[JournalFile]
+    scan: JournalScan
+    replay: Replay
+
+
+def open_directory(fs: FileSystem, directory: str, settings: WalSettings) -> OpenedDirectory:
+    """Lock the directory, initialise it if it is empty, recover its logs and fsync the accepted journal files. Blocks.
+
+    Raises DataDirectoryError when the directory is unusable, DiskFullError when there is no space to start, DamageError when no checkpoint is
+    readable.
+    """
+    try:
+        fs.mkdir(directory)
+        lock = fs.lock(f"{directory}/lock")
+    except OSError as error:
+        raise DataDirectoryError(f"{directory} is not usable as data directory: {error}: make it writable for this user or choose another") from error
+    try:
+        return _open_locked(fs, directory, settings, lock)
+    except BaseException:
+        lock.close()
+        raise
+
+
+def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lock) -> OpenedDirectory:
+    for name in fs.list(directory):
+        if name.endswith(".new"):
+            fs.remove(f"{directory}/{name}")  # left over from a crash
+    for name in fs.list(f"{directory}/{WORK_DIRECTORY}"):
+        fs.remove(f"{directory}/{WORK_DIRECTORY}/{name}")
+    version, salt = _check_format(fs, directory, settings)
+    loaded = load_checkpoint(fs, directory)
+    checkpoint = loaded.checkpoint
+    if checkpoint is None:
+        raise DamageError(
+            f"{directory}: no checkpoint is readable ({loaded.problem or 'all are missing'}): this node cannot continue with its data; "
+            "move the directory away and let the node join again under a new replica id"
+        )
+    files, scanned = _read_journal(fs, directory, settings, salt, checkpoint)
+    mark = read_mark(fs, directory, salt)
+    scan = scan_journal(scanned, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation, mark)
+    replay = Replay(checkpoint)
+    replay.run(scan)
+    if version == 1:
+        write_converted(fs, directory, {group_id[:16] for group_id in replay.groups})
+    if version < FORMAT_VERSION:
+        _write_format(fs, f"{directory}/format", salt)  # from now on older programs refuse the directory instead of misreading it
+    for group in replay.groups.values():
+        _check_segments(fs, directory, group)
+    orphans = find_orphans(fs, directory, checkpoint, replay.groups.values())  # after damage they stay, and must not be overwritten
+    if not replay.lost and not loaded.problem:
+        replay.removals += orphans
+    for file in files:
+        if file.generation:
+            file.file.fdatasync()
+    return OpenedDirectory(lock, salt, checkpoint, loaded.sequence, _problem(loaded), files, scan, replay)
+
+
+def _problem(loaded: LoadedCheckpoint) -> str:
+    return f"{loaded.problem}: using the previous checkpoint" if loaded.problem else ""
+
+
+def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> tuple[int, int]:
+    """Return the directory's version and salt. Initialises a new directory."""
+    path = f"{directory}/format"
+    found, problem = read_twofold(fs, path, _unpack_format)
+    if not found and not problem:
+        check_space(fs, directory, settings.journal_file_bytes + 4 * BLOCK_BYTES, "to start")
+        return FORMAT_VERSION, _make_directory(fs, directory, path)
+    if not found:
+        raise DataDirectoryError(f"{problem}: restore it, or move {directory} away and let the node join again")
+    version, salt = found[0]
+    if version > RANGES_VERSION:
+        raise DataDirectoryError(
+            f"{directory} has format version {version}, this program reads up to {RANGES_VERSION}: run the program that wrote it"
+        )
+    if problem and version >= FORMAT_VERSION:
+        _write_format(fs, path, salt, version)
+    return version, salt
+
+
+def _unpack_format(data: bytes) -> tuple[int, int]:
+    """(version, salt)"""
+    if len(data) < _FORMAT.size + _CRC.size or data[:8] != FORMAT_MAGIC:
+        raise ValueError("it is not a format file of this program")
+    if crc32c(data[: _FORMAT.size]) != _CRC.unpack_from(data, _FORMAT.size)[0]:
+        raise ValueError("its checksum is wrong")
+    _, version, _, _, salt = _FORMAT.unpack_from(data)
+    return version, salt
+
+
+def _write_format(fs: FileSystem, path: str, salt: int, version: int = FORMAT_VERSION) -> None:
+    data = _FORMAT.pack(FORMAT_MAGIC, version, 0, 0, salt)
+    write_twofold(fs, path, data + _CRC.pack(crc32c(data)))
+
+
+def mark_for_ranges(fs: FileSystem, directory: str) -> None:
+    """Make releases that know no ranges refuse the directory. They would take a range for damage. Blocks."""
+    path = f"{directory}/format"
+    found, _ = read_twofold(fs, path, _unpack_format)
+    if found and min(found)[0] < RANGES_VERSION:
+        _write_format(fs, path, found[0][1], RANGES_VERSION)
+
+
+def read_salt(fs: FileSystem, directory: str) -> int:
+    """The salt of a directory's journal blocks, 0 when the format file is unreadable."""
+    found, _ = read_twofold(fs, f"{directory}/format", _unpack_format)
+    return found[0][1] if found else 0
+
+
+def _make_directory(fs: FileSystem, directory: str, path: str) -> int:
+    if fs.exists(f"{directory}/meta.properties"):
+        raise DataDirectoryError(f"{directory} belongs to Apache Kafka (meta.properties is there): choose another data directory")
+    if any(journal_number(name) is not None for name in fs.list(f"{directory}/journal")) or fs.list(f"{directory}/wal"):
+        raise DataDirectoryError(f"{directory} has data but no format file: restore {path} from where it was lost, or choose another data directory")
+    try:
+        for name in ("journal", "wal", "trash"):
+            fs.mkdir(f"{directory}/{name}")
+        for sequence in (0, 1):  # one may be damaged
+            write_checkpoint(fs, directory, Checkpoint(sequence, 1, 0, 0, 0, [], [], CHECKPOINT_VERSION))
+        salt = int.from_bytes(fs.random_bytes(8), "little") | 1
+        _write_format(fs, path, salt)
+    except OSError as error:
+        raise DataDirectoryError(f"{directory} is not writable: {error}") from error
+    return salt
+
+
+def _read_journal(
+    fs: FileSystem, directory: str, settings: WalSettings, salt: int, checkpoint: Checkpoint
+) -> tuple[list[JournalFile], list[ScannedFile]]:
+    files: list[JournalFile] = []
+    scanned: list[ScannedFile] = []
+    folder = f"{directory}/journal"
+    if not fs.exists(folder):
+        raise DataDirectoryError(f"{folder} is missing, with the newest records and votes: restore it, or move {directory} away and join again")
+    for name in fs.list(folder):
+        path = f"{folder}/{name}"
+        number = journal_number(name)
+        if number is None:
+            if name.endswith(".new"):
+                fs.remove(path)
+            continue
+        data = memoryview(read_file(fs, path))
+        blocks = scan_file(data, path, salt, checkpoint.replay_generation)
+        file = JournalFile(number, path, fs.open(path, write=True, direct=settings.direct), len(data) // BLOCK_BYTES * BLOCK_BYTES)
+        found = ScannedFile(path, data, blocks)
+        if blocks or found.cut_short:
+            scanned.append(found)
+        # A file of another size than the configured one is not reused: it gets the oldest generation, so that the next checkpoint removes it.
+        file.generation = found.generation or int(file.size != settings.journal_file_bytes)
+        files.append(file)
+    return files, scanned
+
+
+def _check_segments(fs: FileSystem, directory: str, group: RecoveredGroup) -> None:
+    """Quarantine the group if a segment that its log needs is missing or too short."""
+    durable = group.durable
+    segments = durable.segments
+    segments.drop_before(durable.first_index)
+    for info in segments.all():
+        path = f"{directory}/wal/{group.topic}/{segment_name(group.partition, info.number)}"
+        if fs.exists(path) and fs.size(path) >= info.end_position:
+            continue
+        if not durable.quarantined:
+            have = f"has {fs.size(path)} bytes" if fs.exists(path) else "is missing"
+            durable.quarantined = f"{path}: position {info.end_position}: the file {have}, the checkpoint expects {info.end_position}"
+            group.damaged = True

@@ -1,0 +1,194 @@
+"""Write-behind: copies committed entries from memory to segments.
+
+Tracks which logs have enough to write, which segment files are not fsynced yet, and which written entries stay in memory for readers of the log's
+end. The store decides when a job runs. Loop thread only, except for the jobs.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Sequence
+
+from wal.entry import Entry
+from wal.errors import check
+from wal.filesystem import FileSystem
+from wal.logs.group_log import GroupLog, Owner
+from wal.logs.jobs import WriteBehindJob
+from wal.logs.log_cache import LogCache
+from wal.region import RegionWriter
+from wal.segments.segment import Describe, PieceTask, SegmentHeader, SegmentInfo, entry_frames_bytes
+from wal.settings import BLOCK_BYTES, WalSettings
+
+JOB_BYTES = 16 << 20
+JOB_GROUPS = 64
+
+
+class WriteBehind:
+    """One per store.
+
+    `queued`: logs with enough entries for a piece. `holding`: logs with flushed entries that are in no segment. Both in order of arrival.
+    `unsynced`: segment files written since the last checkpoint; the next one fsyncs them. Invariant: `Owner.memory_bytes` does not include entries in
+    segments.
+    """
+
+    __slots__ = (
+        "_describe",
+        "_directory",
+        "_fs",
+        "_owner",
+        "_settings",
+        "_uncompared",
+        "_writer",
+        "cache",
+        "holding",
+        "queued",
+        "unsynced",
+    )
+
+    def __init__(self, owner: Owner, fs: FileSystem, directory: str, settings: WalSettings, describe: Describe) -> None:
+        self._owner = owner
+        self._fs = fs
+        self._directory = directory
+        self._settings = settings
+        self._describe = describe
+        self._writer = RegionWriter(settings.buffer_bytes)
+        self.queued: dict[GroupLog, None] = {}
+        self.holding: dict[GroupLog, None] = {}
+        self.unsynced: dict[str, None] = {}
+        self.cache = LogCache(settings.cache_bytes)
+        self._uncompared: list[GroupLog] = []  # see `largest`
+
+    def queue(self, log: GroupLog) -> None:
+        log.is_queued = True
+        self.queued[log] = None
+
+    def forget(self, log: GroupLog) -> None:
+        """Remove a deleted log."""
+        self.queued.pop(log, None)
+
+    def unwritten(self) -> list[GroupLog]:
+        """Logs with at least one entry to write."""
+        return [log for log in self.holding if log.has_writable]
+
+    def largest(self) -> list[GroupLog]:
+        """The logs with the most bytes to write, as many as one job takes. Each call compares the next `groups_per_step` logs."""
+        count = self._settings.groups_per_step
+        if not self._uncompared or len(self.holding) <= count:
+            self._uncompared = list(self.holding)
+        logs = self._uncompared[:count]
+        del self._uncompared[:count]
+        return heapq.nlargest(JOB_GROUPS, logs, key=lambda log: log.writable_bytes)
+
+    def releasing(self) -> list[GroupLog]:
+        """Logs that could delete segments if their next one was written."""
+        return [log for log in self.queued if log.starts and log.starts[0].state.next_offset <= log.start_offset]
+
+    def plan(self, logs: Sequence[GroupLog], generation: int) -> WriteBehindJob | None:
+        """Plan one piece for each of `logs`, within the limits of one job. `generation`: that of the current journal file."""
+        job = WriteBehindJob(self._fs, self._directory, self._writer, self._describe, self._settings)
+        for log in logs:
+            if job.size_bytes >= JOB_BYTES or len(job.tasks) >= JOB_GROUPS:
+                break
+            self.queued.pop(log, None)
+            log.is_queued = False
+            if log.has_piece():
+                job.add(log, self._plan_piece(log, generation))
+        return job if job.tasks else None
+
+    def _plan_piece(self, log: GroupLog, generation: int) -> PieceTask:
+        segments = log.durable.segments
+        directory = f"{self._directory}/wal/{log.topic}"
+        active = segments.active
+        entries = log.writable_entries(self._settings.segment_piece_bytes_max)
+        full = active is not None and (
+            active.end_position - active.state_bytes + entry_frames_bytes(entries) > max(self._settings.segment_bytes, active.state_bytes)
+        )
+        start = log.due_start()
+        # A damaged log gets new files: its active segment may be missing or too short, and the next recovery must see that, too.
+        if start is None and active is not None and not log.quarantined and (not full or active.last_index < active.first_index):
+            task = PieceTask(directory, log.key, entries, (active.number, active.end_position, active.pieces), None)
+            task.resume = segments.resume
+        else:
+            number = segments.coming = segments.coming or segments.reserve()
+            first, offset = segments.written_index + 1, segments.written_offset
+            header = SegmentHeader(log.key[0], log.partition, number, first, offset, segments.written_term, log.topic)
+            task = PieceTask(directory, log.key, entries, (number, BLOCK_BYTES, 0), header, start.state if start is not None else None)
+        task.generation = generation
+        log.taken_index = max(log.taken_index, entries[-1].index if entries else 0)
+        return task
+
+    def failed(self, job: WriteBehindJob) -> None:
+        """Queue the logs of a failed job again."""
+        for log in job.logs:
+            log.durable.segments.resume = True
+            log.taken_index = min(log.taken_index, log.durable.segments.written_index)
+            self._queue_again(log)
+
+    def complete(self, job: WriteBehindJob) -> None:
+        """Record the written pieces, which are not fsynced yet. Skips logs that a snapshot has replaced meanwhile."""
+        for log, task, incarnation in zip(job.logs, job.tasks, job.incarnations, strict=True):
+            if log.incarnation == incarnation:
+                self._written(log, task)
+
+    def _written(self, log: GroupLog, task: PieceTask) -> None:
+        record = task.record
+        if record is None:
+            check(False, f"piece of {task.path} has no record")
+            return
+        durable = log.durable
+        segments = durable.segments
+        entries = task.entries
+        number, position, _ = task.place
+        if task.header is not None:
+            if segments.active is not None:
+                segments.sealed.append(segments.active)
+            created_ms = log.created_ms if segments.active is None else self._owner.wall_ms()  # the first entries may have waited for long
+            if task.state is not None:
+                created_ms = log.starts.pop(0).created_ms
+            segments.active = SegmentInfo(
+                number,
+                record.first_index,
+                record.base_offset,
+                record.first_index - 1,
+                position,
+                -1,
+                0,
+                created_ms,
+                task.size if task.state is not None else 0,
+            )
+            segments.coming = 0
+        active = segments.active
+        if active is None:
+            check(False, f"piece of {task.path} belongs to no segment")
+            return
+        segments.resume = False
+        active.recent.append(record)
+        active.pieces += 1
+        active.end_position = position + task.size
+        self.unsynced[task.path] = None
+        if entries:
+            active.last_index = entries[-1].index
+            active.max_timestamp = max(active.max_timestamp, record.max_timestamp)
+            self._release_memory(log, entries)
+        else:
+            durable.begin = None
+            log.advance_start()
+        self._queue_again(log)
+
+    def _release_memory(self, log: GroupLog, entries: Sequence[Entry]) -> None:
+        """`entries` are in a segment now: keep them in memory only as long as the cache has room."""
+        durable, last = log.durable, entries[-1]
+        segments = durable.segments
+        size = sum(entry.size for entry in entries)
+        segments.written_index, segments.written_term, segments.written_offset = last.index, last.term, last.base_offset + last.record_count
+        durable.prune()
+        if not durable.ranges:
+            self.holding.pop(log, None)
+        log.writable_bytes -= size
+        self._owner.memory_bytes -= size
+        self._owner.memory_entries -= len(entries)
+        self.cache.add(log, last.index, size + self._settings.entry_overhead_bytes * len(entries))
+
+    def _queue_again(self, log: GroupLog) -> None:
+        if not log.deleted and not log.is_queued and (log.writable_bytes >= self._settings.segment_piece_bytes or (log.starts and log.has_piece())):
+            self.queue(log)

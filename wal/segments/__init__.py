@@ -1,0 +1,1 @@
+"""Committed entries of a partition on disk: format, list, reads, rewrites and checks."""

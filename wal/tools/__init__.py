@@ -1,0 +1,1 @@
+"""Read-only inspection of data directories, and file systems that fail on demand."""
