@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from pathlib import Path
 
@@ -67,6 +68,8 @@ recovery.add_to(app)
 
 def main() -> None:
     """Run the command of this process, and exit."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding == "ascii":  # no locale is set up, and names may have any character
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
     name = Path(sys.argv[0]).name
     name = name if name in NAMES else NAMES[0]
     text = help_text(app, sys.argv[1:], name)

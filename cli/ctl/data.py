@@ -71,6 +71,8 @@ def produce(
         producer = Producer(client, topic, partition, CODECS.index(compression))
         try:
             for lines in _lines(files, parser, whole, raw):
+                if not (total or whole or raw or read_json) and lines and b"\r" in (lines[0].record.value or b""):
+                    warn("the first line contains a CR, which is stored; only LF and CRLF end a line")
                 places_kept = [partition_for(line, producer.partitions, warn) for line in lines] if keep else ()
                 for one in producer.write([line.record for line in lines], places_kept):
                     total += one.records

@@ -50,7 +50,7 @@ class LineParser:
         self._warned = False
 
     def parse(self, line: bytes) -> Line | None:
-        """Convert one line; None for an empty one between JSON. Raises CommandError with its number."""
+        """Convert one line; None for an empty one that lacks its key or its JSON. Raises CommandError with its number."""
         self._line += 1
         if self._as_json:
             try:
@@ -65,6 +65,8 @@ class LineParser:
         key, value = self._key, line
         if self._separator is not None:
             key, found, value = line.partition(self._separator)
+            if not found and not line.strip():
+                return None
             if not found:
                 hint = "; for a tab, write $'\\t'" if self._separator == b"\\t" else ""
                 raise usage(f"line {self._line}{self._of} has no key: it does not contain the separator '{os.fsdecode(self._separator)}'{hint}")
@@ -76,6 +78,8 @@ class LineParser:
         if not self._warned and (unknown := row.keys() - _KNOWN):
             self._warned = True
             self._warn(f"line {self._line}{self._of}: the field {quoted(min(unknown))} is no part of a record; such fields are not stored")
+        if 10**9 <= found.timestamp < 10**10:
+            self._warn('a "timestamp" looks like seconds, but counts milliseconds; its record is from 1970, and retention may delete it')
         record = found._replace(key=self._key if found.key is None else found.key, headers=(*found.headers, *self._headers))
         return Line(record, _count(row, "partition"), _count(row, "partition_count"))
 
@@ -96,9 +100,10 @@ def _count(row: Mapping[str, Any], name: str) -> int | None:
     value = row.get(name)
     if value in (None, -1):
         return None
-    if not str(value).isdecimal():
+    digits = str(value).removesuffix(".0")
+    if not digits.isdecimal():
         raise ValueError(f'because "{name}" is not a whole number from 0 on')
-    return int(str(value))
+    return int(digits)
 
 
 def _from_kcat(row: Any) -> Any:

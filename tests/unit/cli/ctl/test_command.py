@@ -148,7 +148,7 @@ def test_the_page_shows_every_command() -> None:
     "arguments",
     [
         ["topic", "list", "--format", "xml"],
-        ["topic", "list", "-b", "localhost"],
+        ["topic", "list", "-b", "localhost:port"],
         ["topic", "create", "a", "--config", "retention"],
         ["topic", "alter", "a"],
         ["topic", "nonsense"],

@@ -98,6 +98,13 @@ def test_partition_of_a_copy(source, target, expected, warned):
     assert len(warnings) == warned
 
 
+def test_exports_of_other_programs():
+    warnings = []
+    assert parse({"value": "", "partition": 1.0, "timestamp": 1700000000}, warnings.append).partition == 1
+    assert "looks like seconds" in warnings[0]
+    assert LineParser(5, None, [], ":", False, print).parse(b" ") is None
+
+
 def test_addresses():
     found = addresses_of("PLAINTEXT://a:1, b ::1:9092,[::1]:2\r", "servers")
     assert [str(one) for one in found] == ["a:1", "b:9092", "[::1]:9092", "[::1]:2"]
