@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from cli.ctl.exits import usage
-from cli.values.moment import read_moment_ms
 
 
 def parse_time(text: str, now: datetime) -> int:
     """`read_moment_ms` for a command. Raises CommandError."""
+    from cli.values.moment import read_moment_ms
+
     try:
         return read_moment_ms(text, now)
     except ValueError as error:
