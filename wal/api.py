@@ -220,7 +220,7 @@ class GroupLog(Protocol):
         being written: call it again with a newer state.
 
         After `install_snapshot`, call it with the installed state before the next flush: both become durable together, and recovery returns the state
-        as `applied_state`. It must not be larger than `WalStore.entry_bytes_max`.
+        as `applied_state`. One above `WalStore.entry_bytes_max` waits for a larger journal file.
         """
 
     def segments(self) -> Sequence[SegmentSummary]:
@@ -310,7 +310,7 @@ class WalStore(Protocol):
     disk_full: bool  # produce must be refused with a retriable error; resets itself when there is space
     space_needed_bytes: int  # free space at which `disk_full` resets
     memory_bytes: int  # payload bytes held for entries that are not in segments yet
-    entry_bytes_max: int  # largest payload of an entry, and largest state that can be installed
+    entry_bytes_max: int  # largest payload of an entry
     memory_limit_bytes: int  # producers slow down when memory_bytes exceeds it
 
     @property
