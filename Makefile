@@ -82,6 +82,7 @@ generate: $(STAMP)
 	$(BIN)/python -m broker.protocol.generator
 	$(BIN)/python -m broker.handlers.table
 	$(BIN)/python -m raft.transport.generate
+	$(BIN)/python -m pytest -q tests/golden/test_references.py --rewrite-golden
 
 # kill -9 and SIGSTOP on real nodes under load; prints anomalies and failover times. CYCLES=100
 chaos: $(STAMP)
@@ -138,7 +139,7 @@ sim-long: $(STAMP)
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
 
-# Compare with Apache Kafka (needs a JVM and Maven): the goals of docs/performance.md in ten minutes, or everything in some hours.
+# Compare with Apache Kafka (needs a JVM and Maven): the main workloads in ten minutes, or everything in some hours.
 # BENCH='--resume FILE' passes options (python -m benchmarks --help).
 # Nodes use compiled modules if there is a C compiler.
 bench: $(STAMP)

@@ -42,7 +42,7 @@ def promtool(*arguments: object) -> None:
 
 def test_metrics_that_rules_and_dashboard_name_are_in_the_source() -> None:
     """Fast; `tests/integration/test_operations_pages.py` asks a real node."""
-    source = (ROOT / "broker" / "node" / "metrics.py").read_text()
+    source = (ROOT / "broker" / "node" / "health" / "metrics.py").read_text()
     assert len(named_metrics()) > 20
     assert {name for name in named_metrics() if f'"{name}"' not in source} == set()
 

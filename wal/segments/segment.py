@@ -1,4 +1,4 @@
-"""Segment files: committed entries of one partition, written in large aligned pieces and never rewritten.
+"""Segment files: committed entries of one partition, appended in large aligned pieces. Compaction replaces whole files (`rewriting.py`).
 
 Owns the formats of segment files and of their sparse index, which has one record per piece. An index that does not match its segment is rebuilt.
 Functions with a FileSystem argument block and run on a disk thread. See docs/formats/segment.md and index.md.

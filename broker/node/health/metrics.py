@@ -84,7 +84,7 @@ def _node(base: NodeBase, progress: Progress, health: Health) -> Iterator[Family
     store = base.store
     yield gauge("chronik_node_uptime_seconds", "Time since the start.", (base.clock.now_ms() - base.started_ms) / 1000)
     yield gauge("chronik_wal_memory_bytes", "Bytes of entries that are not in segments yet.", store.memory_bytes)
-    yield gauge("chronik_wal_memory_limit_bytes", "Above this, producers are slowed down.", store.memory_limit_bytes)
+    yield gauge("chronik_wal_memory_limit_bytes", "Above this chronik_wal_memory_bytes, producers are slowed down.", store.memory_limit_bytes)
     yield gauge("chronik_wal_disk_full", "1 while records are refused for lack of space.", store.disk_full)
     yield gauge("chronik_disk_free_bytes", "Free space in the data directory.", health.disk.free_bytes)
     yield gauge("chronik_quarantined_replicas", "Replicas with damaged files.", sum(bool(log.quarantined) for log in store.groups.values()))
@@ -142,8 +142,8 @@ def _copies(copies: list[Copy]) -> Iterator[Family]:
 
 def _scrubbing(scrubbing: Scrubbing) -> Iterator[Family]:
     yield counter("chronik_scrub_checked_bytes_total", "Bytes of old segments that were checked for damage.", scrubbing.checked_bytes)
-    yield counter("chronik_scrub_damaged_segments_total", "Damaged segments that these checks have found.", scrubbing.damaged_segments)
-    yield gauge("chronik_scrub_damaged_segments_waiting", "Those whose replica is not rebuilt yet.", len(scrubbing.waiting))
+    yield counter("chronik_scrub_damaged_segments_total", "Damaged segments found by background checks.", scrubbing.damaged_segments)
+    yield gauge("chronik_scrub_damaged_segments_waiting", "Damaged segments whose replica is not rebuilt yet.", len(scrubbing.waiting))
     completed = max(0, scrubbing.completed_ms) / 1000
     yield gauge("chronik_scrub_completed_timestamp_seconds", "When all old segments had been checked the last time, 0 never.", completed)
 

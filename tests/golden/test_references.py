@@ -1,0 +1,76 @@
+"""The references of all keys and all metrics match the code. `make generate` rewrites each page below its marker."""
+
+import json
+import re
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from broker.node.health import kafka_exporter, metrics
+from cli.keys import CEILINGS, KEYS, Kind
+from supervisor import stats
+from tests.unit.node.test_status import node, run  # noqa: F401
+
+DOCS = Path(__file__).parents[2] / "docs"
+MARKER = "<!-- The rest is written by `make generate`. -->\n"
+
+
+@pytest.fixture
+def compare(pytestconfig):
+    def compare(page, columns, sections):
+        text = page.read_text().partition(MARKER)[0] + MARKER
+        for title, rows in sections.items():
+            text += f"\n## {title}\n\n" + "".join(f"| {' | '.join(row)} |\n" for row in (columns, ["---"] * len(columns), *rows))
+        if pytestconfig.getoption("--rewrite-golden", default=False):
+            page.write_text(text)
+        assert page.read_text() == text, "run `make generate`"
+
+    return compare
+
+
+def quoted(names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def shown(key, value):
+    for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+        if key.kind is Kind.SIZE and value and not value % size:
+            return f"{value // size}{unit}"
+    return "unset" if value == "" else json.dumps(value)
+
+
+def allowed(key):
+    if key.kind not in (Kind.INT, Kind.SIZE, Kind.MS, Kind.SECONDS):
+        return quoted(key.choices) or key.kind.value
+    high = CEILINGS.get(key.name, key.high)
+    return shown(key, key.low) + (" or more" if high == 2**63 - 1 else f" to {shown(key, high)}")
+
+
+def test_the_page_of_keys_is_up_to_date(compare):
+    sections = {}
+    for key in KEYS.values():
+        section, _, name = key.name.rpartition(".")
+        meaning = key.doc + (f" Also {quoted(key.env)}." if key.env else "")
+        sections.setdefault(f"`[{section}]`" if section else "Top level", []).append((f"`{name}`", shown(key, key.default), allowed(key), meaning))
+    compare(DOCS / "configuration-keys.md", ("key", "default", "values", "meaning"), sections)
+
+
+def metric_rows(module, families):
+    found = {one.name: (one.kind, quoted(one.samples[0].labels), one.help) for one in families if one.samples}
+    named = re.findall(r'"((?:chronik|kraft|kafka)_\w+)"', Path(module.__file__).read_text())
+    assert set(named) <= set(found), "the stand-ins must give each metric a sample"
+    return [(f"`{name}`", *row) for name, row in sorted(found.items())]
+
+
+def test_the_page_of_metrics_is_up_to_date(compare, node):  # noqa: F811
+    view = run(node)
+    node.base.memory.account("log")
+    member = MagicMock(consumer_lag=node.progress.member.consumer_lag)
+    supervisor = MagicMock(workers=[MagicMock(channel=MagicMock(errors={"timeout": 0}))])
+    sections = {
+        "Node": metric_rows(metrics, view.families()),
+        "Supervisor": metric_rows(stats, stats.families(supervisor)),
+        "Names of kafka_exporter": metric_rows(kafka_exporter, kafka_exporter.families(member, node.image, 1, is_controller=True)),
+    }
+    compare(DOCS / "metrics.md", ("metric", "type", "labels", "meaning"), sections)
