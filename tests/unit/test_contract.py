@@ -1,4 +1,4 @@
-"""docs/contract.md names tests and pages that exist."""
+"""docs/contract.md names tests that exist."""
 
 from __future__ import annotations
 
@@ -17,9 +17,3 @@ def test_the_named_test_exists(module: str, words: str) -> None:
     folder, _, name = module.rpartition("/")
     path = ROOT / "tests" / (folder or "integration") / f"test_{name}.py"
     assert re.search(rf"^ *(?:async )?def test_\w*{words}\w*\(", path.read_text(), re.MULTILINE)
-
-
-def test_the_named_pages_and_targets_exist() -> None:
-    assert [link for link in re.findall(r"\]\((.*?)\)", PAGE) if not (ROOT / "docs" / link).exists()] == []
-    makefile = (ROOT / "Makefile").read_text()
-    assert [target for target in re.findall(r"`make ([\w-]+)`", PAGE) if f"\n{target}:" not in makefile] == []

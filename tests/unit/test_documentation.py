@@ -15,7 +15,7 @@ FOLDERS = "admin_api|benchmarks|broker|chronik|cli|client|gateway|deploy|docs|ra
 
 def links(page: Path) -> Iterator[Path]:
     """The files that a page links to. A link to a folder is one to its README."""
-    for target in re.findall(r"\]\(([^)#:]+)\)", page.read_text()):
+    for target in re.findall(r"\]\(([^)#:]+)[)#]", page.read_text()):
         path = (page.parent / target).resolve()
         yield path / "README.md" if path.is_dir() else path
 
@@ -40,6 +40,15 @@ def test_links_and_paths_exist(page: Path) -> None:
     named = re.findall(rf"`((?:{FOLDERS})/[\w/.]*\w(?:\.\w+)?/?)`", page.read_text())
     missing += [path for path in named if not ((ROOT / path).exists() or (ROOT / f"{path}.py").exists()) and path != "chronik/_program"]
     assert not missing
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_headings_and_make_targets_exist(page: Path) -> None:
+    for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", page.read_text()):
+        headings = re.findall(r"^#+ (.*)", (page.parent / (target or page.name)).read_text(), re.MULTILINE)
+        assert anchor in [re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in headings]
+    makefile = (ROOT / "Makefile").read_text()
+    assert [target for target in re.findall(r"`make ([\w-]+)", page.read_text()) if f"\n{target}:" not in makefile] == []
 
 
 def test_the_file_map_names_existing_files() -> None:
