@@ -6,42 +6,32 @@ A group may have 400,000 offsets, and each tombstone repeats its name. So these 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
-from broker.coordinator.groups.group import Group, GroupState
+from broker.coordinator.groups.membership import NEXT_TURN, FindGroup, Membership, Steps
 from broker.coordinator.groups.offsets import TopicPartition
 from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset_tombstone
 from broker.coordinator.groups.state import GroupEntry, GroupsState
-from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE, subscribed_topics
 from broker.coordinator.runtime.machine import Outcome, Write
 from broker.errors import ErrorCode, KafkaError
 
 STEP_OFFSETS = 1_000
 STEP_BYTES = 128 * 1024
-STEP_SUBSCRIPTION_BYTES = 32 * 1024
 SMALL_GROUP_BYTES = 4 * 1024
 """Work on a larger group begins in a later turn, because hundreds of groups may be submitted at once."""
 
-_NEXT_TURN: Outcome[Any] = Outcome(None, again=True)
-
-R = TypeVar("R")
-_Steps = Generator[Outcome[Any], None, R]
-
 
 class Deleter:
-    """`find` returns the current state of a group, None if it does not exist."""
-
     __slots__ = ("_config", "_find", "_state")
 
-    def __init__(self, config: GroupConfig, state: GroupsState, find: Callable[[str], Group | None]) -> None:
+    def __init__(self, config: GroupConfig, state: GroupsState, find: FindGroup) -> None:
         self._config = config
         self._state = state
         self._find = find
 
-    def _existing(self, group_id: str) -> tuple[Group | None, GroupEntry]:
+    def _existing(self, group_id: str) -> tuple[Membership | None, GroupEntry]:
         group, entry = self._find(group_id), self._state.entries.get(group_id)
         if group is None and entry is None:
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
@@ -50,10 +40,10 @@ class Deleter:
     def delete_group(self, group_id: str) -> Iterator[Outcome[None]]:
         """Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
         group, entry = self._existing(group_id)
-        if group is not None and group.state is not GroupState.EMPTY:
+        if group is not None and not group.is_empty():
             raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
         if _is_large(group_id, entry):
-            yield _NEXT_TURN
+            yield NEXT_TURN
         # Delete pending offsets, too: the end of their transaction must not recreate the group.
         records = yield from _tombstones(group_id, entry, _with_pending(entry, list(entry.offsets)), lambda topic, partition: True)
         if entry.group is not None:
@@ -64,7 +54,7 @@ class Deleter:
         """OffsetDelete. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
         group, entry = self._existing(group_id)
         topics = {topic for topic, _ in partitions}
-        unused = topics if group is None or group.state is GroupState.EMPTY else (yield from _not_subscribed(group, topics))
+        unused = topics if group is None or group.is_empty() else (yield from group.not_subscribed(topics))
         if unused is None:
             raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
         records = yield from _tombstones(group_id, entry, partitions, lambda topic, number: topic in unused and bool(entry.values(topic, number)))
@@ -85,7 +75,7 @@ class Deleter:
             return name == topic and all(value.topic_id in (b"", topic_id) for value in entry.values(topic, partition))
 
         if _is_large(group_id, entry):
-            yield _NEXT_TURN
+            yield NEXT_TURN
         records = yield from _tombstones(group_id, entry, _with_pending(entry, [topic]), is_old)
         yield Outcome(None, records)
 
@@ -97,7 +87,7 @@ class Deleter:
             yield Outcome(None)
             return
         if _is_large(group_id, entry):
-            yield _NEXT_TURN
+            yield NEXT_TURN
         group = self._find(group_id)
         topics, since_ms = yield from _may_expire(group, entry)
 
@@ -111,7 +101,7 @@ class Deleter:
 
         records = yield from _tombstones(group_id, entry, _committed(entry, topics), has_expired)
         all_gone = len(records) == sum(map(len, entry.offsets.values()))
-        idle = group is None or (group.state is GroupState.EMPTY and not group.pending)
+        idle = group is None or group.is_unused()
         if entry.group is not None and idle and all_gone and not entry.pending:
             records.append(group_tombstone(group_id))
         yield Outcome(None, records)
@@ -132,7 +122,7 @@ def _with_pending(entry: GroupEntry, topics: list[str]) -> Iterator[TopicPartiti
     return chain(pending, (one for one in _committed(entry, topics) if one not in pending))
 
 
-def _tombstones(group_id: str, entry: GroupEntry, partitions: Iterable[TopicPartition], goes: Callable[[str, int], bool]) -> _Steps[list[Write]]:
+def _tombstones(group_id: str, entry: GroupEntry, partitions: Iterable[TopicPartition], goes: Callable[[str, int], bool]) -> Steps[list[Write]]:
     """Delete the offsets of those `partitions` for which `goes` is true. Returns the records of the last step, which the caller writes."""
     records: list[Write] = []
     count = size = 0
@@ -147,33 +137,12 @@ def _tombstones(group_id: str, entry: GroupEntry, partitions: Iterable[TopicPart
     return records
 
 
-def _not_subscribed(group: Group, topics: Iterable[str]) -> _Steps[set[str] | None]:
-    """Those `topics` that no member has subscribed to. None if that is unknown."""
-    if group.protocol_type != CONSUMER_PROTOCOL_TYPE:
-        return None
-    left = set(topics)
-    size = 0
-    for member in list(group.members.values()):
-        for protocol in member.protocols:
-            size += len(protocol.metadata)
-            if size > STEP_SUBSCRIPTION_BYTES:
-                yield _NEXT_TURN
-                size = len(protocol.metadata)
-            subscribed = subscribed_topics(protocol.metadata)
-            if subscribed is None:
-                return None
-            left -= subscribed
-            if not left:
-                return left
-    return left
-
-
-def _may_expire(group: Group | None, entry: GroupEntry) -> _Steps[tuple[list[str], int]]:
+def _may_expire(group: Membership | None, entry: GroupEntry) -> Steps[tuple[list[str], int]]:
     """The topics whose offsets may expire now, and the earliest beginning of their retention time."""
     stored = entry.group
     if group is None or stored is None or not stored.protocol_type:
         return list(entry.offsets), 0
-    if group.state is GroupState.EMPTY:
+    if group.is_empty():
         return list(entry.offsets), stored.state_timestamp_ms
-    unused = (yield from _not_subscribed(group, entry.offsets)) if group.state is GroupState.STABLE else None
+    unused = (yield from group.not_subscribed(entry.offsets)) if group.is_stable() else None
     return sorted(unused or ()), 0

@@ -11,11 +11,13 @@ member gets its assignment. So no two members ever own a partition in the same g
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from enum import StrEnum
 
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Member, Protocol, SyncResult
+from broker.coordinator.groups.membership import NEXT_TURN, Steps
 from broker.coordinator.groups.records import StoredGroup
+from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE, subscribed_topics
 from broker.errors import ErrorCode, KafkaError
 from wal.errors import check
 
@@ -37,6 +39,7 @@ _MAY_FOLLOW: dict[GroupState, frozenset[GroupState]] = {
     GroupState.STABLE: frozenset((GroupState.PREPARING,)),
 }
 GENERATION_MAX = 2**31 - 1
+STEP_SUBSCRIPTION_BYTES = 32 * 1024
 
 
 class Group:
@@ -249,5 +252,43 @@ class Group:
     def sync_result(self, member: Member) -> SyncResult:
         return SyncResult(ErrorCode.NONE, member.assignment, self.protocol_type, self.protocol)
 
+    # broker.coordinator.groups.membership.Membership
 
-__all__ = ["GENERATION_MAX", "Group", "GroupState", "Protocol"]
+    def is_empty(self) -> bool:
+        return self.state is GroupState.EMPTY
+
+    def is_stable(self) -> bool:
+        return self.state is GroupState.STABLE
+
+    def is_unused(self) -> bool:
+        return self.is_empty() and not self.pending
+
+    def check_commit(self, generation_id: int, member_id: str, instance_id: str | None, transactional: bool) -> None:
+        if generation_id < 0 and self.state is GroupState.EMPTY:
+            return
+        if generation_id >= 0 or member_id or instance_id is not None:
+            self.check_member(member_id, instance_id)
+            self.check_generation(generation_id)
+        elif not transactional:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)  # no member id, but the group has members
+        if not transactional and self.state is GroupState.COMPLETING:
+            raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+
+    def not_subscribed(self, topics: Iterable[str]) -> Steps[set[str] | None]:
+        if self.protocol_type != CONSUMER_PROTOCOL_TYPE:
+            return None
+        left = set(topics)
+        size = 0
+        for member in list(self.members.values()):
+            for protocol in member.protocols:
+                size += len(protocol.metadata)
+                if size > STEP_SUBSCRIPTION_BYTES:
+                    yield NEXT_TURN
+                    size = len(protocol.metadata)
+                subscribed = subscribed_topics(protocol.metadata)
+                if subscribed is None:
+                    return None
+                left -= subscribed
+                if not left:
+                    return left
+        return left

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from broker.coordinator.groups.config import GroupConfig
-from broker.coordinator.groups.group import Group, GroupState
+from broker.coordinator.groups.membership import FindGroup
 from broker.coordinator.groups.records import OffsetKey, StoredOffset, offset_record
 from broker.coordinator.groups.state import GroupEntry, GroupsState, size_of
 from broker.coordinator.runtime.limits import STRING_BYTES_MAX, check_storable
@@ -60,14 +60,11 @@ UNSTABLE = FetchedOffset(error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
 
 
 class OffsetManager:
-    """`find` returns the current state of a group, None if it does not exist. `limit`: of the size of `state`. `has_room`: see
-    `Coordinators`."""
+    """`limit`: of the size of `state`. `has_room`: see `Coordinators`."""
 
     __slots__ = ("_config", "_find", "_has_room", "_limit", "_state")
 
-    def __init__(
-        self, config: GroupConfig, state: GroupsState, find: Callable[[str], Group | None], limit: SizeLimit, has_room: Callable[[bool], bool]
-    ) -> None:
+    def __init__(self, config: GroupConfig, state: GroupsState, find: FindGroup, limit: SizeLimit, has_room: Callable[[bool], bool]) -> None:
         self._config = config
         self._state = state
         self._find = find
@@ -131,23 +128,13 @@ class OffsetManager:
     def _check_membership(self, request: CommitRequest) -> None:
         """Raise KafkaError unless the commit comes from a member of the current generation, or the group has no members."""
         group = self._find(request.group_id)
-        generation_id, member_id, instance_id = request.generation_id, request.member_id, request.instance_id
-        if group is None:
-            if generation_id < 0 or request.group_id in self._state.entries:
-                group = Group(request.group_id)  # the group only commits offsets and has no members
-            elif request.version >= FIRST_VERSION_GROUP_ID_NOT_FOUND and not request.transactional:
-                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
-            else:
-                raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
-        if generation_id < 0 and group.state is GroupState.EMPTY:
-            return
-        if generation_id >= 0 or member_id or instance_id is not None:
-            group.check_member(member_id, instance_id)
-            group.check_generation(generation_id)
-        elif not request.transactional:
-            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)  # no member id, but the group has members
-        if not request.transactional and group.state is GroupState.COMPLETING:
-            raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+        if group is not None:
+            group.check_commit(request.generation_id, request.member_id, request.instance_id, request.transactional)
+        elif request.generation_id >= 0:
+            if request.group_id in self._state.entries:
+                raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)  # the group only commits offsets and has no members
+            knows_code = request.version >= FIRST_VERSION_GROUP_ID_NOT_FOUND and not request.transactional
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND if knows_code else ErrorCode.ILLEGAL_GENERATION)
 
     def fetch(self, group_id: str, wanted: Sequence[tuple[str, bytes, Sequence[int]]], require_stable: bool) -> list[list[FetchedOffset]]:
         """Return the offsets of each (topic, current topic id, partitions), in the same order."""

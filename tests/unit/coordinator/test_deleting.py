@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from broker.coordinator.groups import deleting
 from broker.coordinator.groups.deleting import STEP_BYTES, STEP_OFFSETS, Deleter
 from broker.errors import ErrorCode
 from tests.unit.coordinator.support import CONFIG, TOPIC_ID, Answer, Groups, subscription
@@ -84,7 +83,7 @@ def test_the_next_coordinator_deletes_the_rest_when_the_client_retries() -> None
 def test_subscriptions_are_decoded_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     groups = Groups()
     groups.stable_group(5, metadata=subscription("t"))
-    monkeypatch.setattr(deleting, "STEP_SUBSCRIPTION_BYTES", len(subscription("t")))
+    monkeypatch.setattr("broker.coordinator.groups.group.STEP_SUBSCRIPTION_BYTES", len(subscription("t")))
     steps = list(Deleter(CONFIG, groups.machine.state, groups.machine.rebalancer.find).delete_offsets("g", [("t", 0), ("u", 0)]))
     assert [step.again for step in steps] == [True] * 4 + [False]
     assert steps[-1].response == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ("u", 0): ErrorCode.NONE}
