@@ -80,7 +80,7 @@ def _warn(settings: Settings) -> None:
 
 def _path(typed: Path, flag: str) -> Path:
     from cli.config import ConfigError
-    from cli.values.path import read_path
+    from client.values.path import read_path
 
     try:
         return read_path(str(typed))

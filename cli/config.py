@@ -21,10 +21,10 @@ from cli.keys import CEILINGS, KEYS, NODE_TLS_KEYS, SEGMENT_SIZE_UNIT, Kind
 from cli.settings import ConfigError as ConfigError
 from cli.settings import Settings as Settings
 from cli.settings import nearest as nearest
-from cli.values.address import Address, read_address
-from cli.values.path import read_path
-from cli.values.secret import read_token
-from cli.values.text import bare, quoted
+from client.values.address import Address, read_address
+from client.values.path import read_path
+from client.values.secret import read_token
+from client.values.text import bare, quoted
 from raft import address
 
 DEFAULT_FILE = Path("/etc/chronik/chronik.toml")

@@ -13,7 +13,7 @@ from broker.settings import BROKER_SETTINGS
 from cli.kafka_settings import is_kafka_setting
 from cli.keys import KEYS, SECTIONS, Key, Kind
 from cli.settings import ConfigError, Settings, nearest
-from cli.values.text import bare, read_text_file
+from client.values.text import bare, read_text_file
 
 _ENV_PREFIX = "CHRONIK_"
 _KAFKA_ENV_PREFIX = "CHRONIK_KAFKA__"

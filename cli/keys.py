@@ -9,10 +9,10 @@ from typing import Any
 
 from broker.config import MIB, NetworkConfig, RaftConfig
 from broker.io.log_levels import parse_levels
-from cli.values.address import read_address, split_list
-from cli.values.duration import read_duration_ms
-from cli.values.size import read_size
-from cli.values.text import bare
+from client.values.address import read_address, split_list
+from client.values.duration import read_duration_ms
+from client.values.size import read_size
+from client.values.text import bare
 from wal.settings import BLOCK_BYTES, PROFILES, WalSettings
 
 Value = int | bool | str | tuple[str, ...]

@@ -13,7 +13,7 @@ from broker.settings import BROKER_SETTINGS
 from broker.settings.kept import configured_value
 from cli.kafka_settings import is_kafka_setting
 from cli.keys import KEYS, Value
-from cli.values.text import bare, quoted
+from client.values.text import bare, quoted
 
 
 class ConfigError(Exception):

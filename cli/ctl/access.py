@@ -12,11 +12,11 @@ from pathlib import Path
 
 from broker.security.credentials import MECHANISMS
 from cli.ctl.exits import reading, usage
-from cli.values.lines import read_lines
-from cli.values.path import read_path
-from cli.values.secret import read_secret
-from cli.values.text import bare
 from client.login import Access, Login
+from client.values.lines import read_lines
+from client.values.path import read_path
+from client.values.secret import read_secret
+from client.values.text import bare
 from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from admin_api import local_token
 from cli.ctl.contexts import addresses_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
-from cli.values.address import Address
-from cli.values.secret import read_token
+from client.values.address import Address
+from client.values.secret import read_token
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""

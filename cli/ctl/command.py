@@ -18,7 +18,7 @@ from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
 from cli.output import discard_output
 from cli.terminal import escapes_of, shown
-from cli.values.text import bare
+from client.values.text import bare
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin
@@ -40,7 +40,7 @@ def _seconds(text: str | float) -> float:
     try:
         seconds = float(text)
     except ValueError:
-        from cli.values.duration import read_duration_ms
+        from client.values.duration import read_duration_ms
 
         try:
             seconds = read_duration_ms(str(text), 1000) / 1000

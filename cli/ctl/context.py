@@ -11,8 +11,8 @@ from cli.ctl.command import LOCAL, Answer, Session, command, usage
 from cli.ctl.contexts import FIELDS, Contexts, addresses_of
 from cli.ctl.exits import reading
 from cli.ctl.output import table
-from cli.values.path import read_path
-from cli.values.secret import read_token
+from client.values.path import read_path
+from client.values.secret import read_token
 
 COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from cli.ctl.exits import CommandError, Exit, reading, usage
-from cli.values.address import Address, read_addresses, split_list
-from cli.values.path import read_path
-from cli.values.text import bare, quoted, read_text_file
+from client.values.address import Address, read_addresses, split_list
+from client.values.path import read_path
+from client.values.text import bare, quoted, read_text_file
 
 FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert")
 """Names of the common flags that a context can hold."""

@@ -87,8 +87,8 @@ def produce(
 
 
 def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
-    from cli.values.lines import read_lines
-    from cli.values.path import read_path
+    from client.values.lines import read_lines
+    from client.values.path import read_path
 
     with reading("file of records"):
         paths = [None if str(one) == "-" and not one.exists() else read_path(str(one)) for one in files or ()]
@@ -157,7 +157,8 @@ def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: 
 
 def _print(found: Iterator[list[Found]], output_format: str, fields: list[str], count: int | None, partitions: int) -> None:
     """Print records as they arrive: JSON as one line for each, YAML as items of one list."""
-    from cli.ctl.records import to_json, to_line
+    from cli.ctl.records import to_line
+    from client.json_records import to_json
 
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()
     for records in found:

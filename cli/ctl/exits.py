@@ -30,7 +30,7 @@ def usage(text: str) -> CommandError:
 
 @contextmanager
 def reading(source: str) -> Iterator[None]:
-    """Report the ValueError of a reader of `cli.values` as a mistake in `source`: a flag, variable or file."""
+    """Report the ValueError of a reader of `client.values` as a mistake in `source`: a flag, variable or file."""
     try:
         yield
     except ValueError as error:

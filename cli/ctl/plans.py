@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from cli.ctl.exits import reading
-from cli.values.path import read_path
-from cli.values.text import read_text_file
+from client.values.path import read_path
+from client.values.text import read_text_file
 
 MOVES_MAX = 5_000
 """In one request, which may have a megabyte."""

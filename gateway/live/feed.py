@@ -8,10 +8,10 @@ from typing import Any
 
 from broker.errors import ErrorCode
 from broker.records.reader import Record
-from cli.ctl.records import to_json
 from client.client import Client
 from client.committed import committed_records, size_in_memory
 from client.consumer import READ_COMMITTED, Fetcher
+from client.json_records import to_json
 from client.offsets import EARLIEST, LATEST, Place, list_offsets, offsets_from_time
 from gateway.live.filters import Matches
 

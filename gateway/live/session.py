@@ -8,17 +8,17 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
+from datetime import datetime
 from typing import Any
 
 from broker.records.reader import RecordError
-from cli.ctl.exits import CommandError
-from cli.ctl.records import from_json
-from cli.ctl.times import local_now, parse_time
 from client.client import Client
 from client.connection import UnsupportedApiError
 from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from client.json_records import from_json
 from client.offsets import Place
 from client.producer import Producer
+from client.values.moment import read_moment_ms
 from gateway.live.brokers import MECHANISMS, Brokers
 from gateway.live.feed import BEGINNING, NOW, Feed, Message, Subscription
 from gateway.live.filters import parse_filter
@@ -102,7 +102,7 @@ class Session:
             if kind == "produce":
                 return await self._loop.run_in_executor(self._executor, self._produce, request)
             raise RequestError('send a JSON object with "type": "subscribe", "produce" or "login"')
-        except (ValueError, OverflowError, CommandError, RefusedError, UnreachableError, UnsupportedApiError) as error:
+        except (ValueError, OverflowError, RefusedError, UnreachableError, UnsupportedApiError) as error:
             return error_message(str(error), request, isinstance(error, RefusedError) and error.code in DENIED)
 
     def _log_in(self, request: Mapping[str, Any]) -> Message:
@@ -180,7 +180,7 @@ def _is_name(topic: object) -> bool:
 
 
 def parse_subscription(request: Mapping[str, Any]) -> Subscription:
-    """Raises RequestError, FilterError or CommandError."""
+    """Raises ValueError."""
     topics, text, rate = request.get("topics"), request.get("filter", ""), request.get("max_per_second", 0)
     if not isinstance(topics, list) or not 0 < len(topics) <= TOPICS_MAX or not all(map(_is_name, topics)):
         raise RequestError(f'subscribe needs "topics", a list of 1 to {TOPICS_MAX} names')
@@ -195,7 +195,7 @@ def _start(start: object) -> str | int | Mapping[Place, int]:
     if start in (NOW, BEGINNING):
         return str(start)
     if isinstance(start, str):
-        return min(parse_time(start, local_now()), OFFSET_MAX)
+        return min(read_moment_ms(start, datetime.now()), OFFSET_MAX)
     if not isinstance(start, dict):
         raise RequestError('"from" must be "now", "beginning", a time, or a position')
     found: dict[Place, int] = {}

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cli.values.address import Address, read_address, read_addresses
-from cli.values.duration import read_duration_ms
-from cli.values.path import expand_path, read_path
-from cli.values.secret import read_secret, read_token
-from cli.values.size import read_size
-from cli.values.text import decode_text, read_text_file
+from client.values.address import Address, read_address, read_addresses
+from client.values.duration import read_duration_ms
+from client.values.path import expand_path, read_path
+from client.values.secret import read_secret, read_token
+from client.values.size import read_size
+from client.values.text import decode_text, read_text_file
 
 seeded = settings(derandomize=True, max_examples=60)
 wrappers = st.sampled_from(["{}", " {} ", "{}\r", "{}\r\n", '"{}"', "'{}'\r", "\ufeff{}", "{}\u00a0"])

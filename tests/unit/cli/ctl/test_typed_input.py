@@ -18,7 +18,7 @@ from cli.ctl.exits import CommandError
 from cli.ctl.output import table
 from cli.ctl.records import LineParser, partition_for
 from cli.ctl.times import local_now, parse_time, show_time
-from cli.values import lines
+from client.values import lines
 from tests.unit.cli.ctl.support import run
 
 ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-32")

@@ -10,9 +10,8 @@ from unittest.mock import MagicMock
 import pytest
 
 from broker.errors import ErrorCode
-from cli.ctl.exits import CommandError
-from cli.ctl.records import from_json
 from client.errors import RefusedError, UnknownResultError
+from client.json_records import from_json
 from gateway.live.session import CLOSE_LATER, Session, parse_subscription
 
 
@@ -37,7 +36,7 @@ from gateway.live.session import CLOSE_LATER, Session, parse_subscription
     ],
 )
 def test_wrong_subscriptions_are_refused(change: dict[str, Any]) -> None:
-    with pytest.raises((ValueError, OverflowError, CommandError)):
+    with pytest.raises((ValueError, OverflowError)):
         parse_subscription({"topics": ["orders"], **change})
 
 

@@ -6,8 +6,8 @@ import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
-from cli.values.duration import read_duration_ms
-from cli.values.text import bare, quoted
+from client.values.duration import read_duration_ms
+from client.values.text import bare, quoted
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _AGO_MS_MAX = 3000 * 365 * 86_400_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from fractions import Fraction
 
-from cli.values.text import bare, quoted
+from client.values.text import bare, quoted
 
 _SIZE = re.compile(r"([0-9]{1,20}(?:_[0-9]{3}){0,6}(?:\.[0-9]{1,9})?)\s*(?:([kmgt])i?b?|b|bytes?)?")
 

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import NamedTuple
 
-from cli.values.text import bare, quoted
+from client.values.text import bare, quoted
 
 _PARTS = re.compile(r"(?:(?P<scheme>[A-Za-z][\w+.-]*)://)?(?P<place>[^/]*)/?")
 _BRACKETED = re.compile(r"\[(?P<host>[^\]]*)\](?::(?P<port>.*))?")

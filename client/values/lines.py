@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import BinaryIO
 
-from cli.values.text import marked_encoding
+from client.values.text import marked_encoding
 
 CHUNK_BYTES = 1 << 20
 
