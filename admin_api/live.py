@@ -21,12 +21,12 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
-import chronik
 from admin_api.access import check
 from admin_api.answers import error
 from admin_api.local_token import LocalToken
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
+from broker.io import helper
 from broker.node.parts.refused import Refused
 from raft.address import host_of, join_address, split_address
 
@@ -119,7 +119,7 @@ class LiveFeed:
         self._socket, other = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._socket.settimeout(SEND_S)
         with other:
-            self._process = subprocess.Popen([*chronik.program(), "live"], stdin=other.fileno())
+            self._process = helper.launch("live", stdin=other.fileno())
 
     def _end(self) -> None:
         """The process ends when its socket is closed."""
@@ -127,11 +127,7 @@ class LiveFeed:
             self._socket.close()
             self._socket = None
         if self._process is not None:
-            try:
-                self._process.wait(STOP_S)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
+            helper.end(self._process, STOP_S)
             self._process = None
 
     async def stop(self) -> None:

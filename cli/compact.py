@@ -8,33 +8,26 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from broker.io.helper import NICENESS, become_helper
 from broker.partition.cleaning.helper import serve
 from broker.version import VERSION
-from cli import collector
 from cli.exits import Exit, StartError
 from cli.pace import PacedFileSystem, paced
-from wal.system import die_first_without_memory, signal_when_parent_ends
+from wal.system import signal_when_parent_ends
 from wal.tools.faults import file_system
-
-NICENESS = 10
-"""Clients come first, but the pass still gets a tenth of a busy processor."""
 
 
 def run(node: int, version: str) -> int:
     """`node`: process id. `version`: of its program. Returns the exit code."""
-    for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
-        signal.signal(number, signal.SIG_IGN)
+    become_helper()
     signal_when_parent_ends(signal.SIGKILL)
     if os.getppid() != node:
         return Exit.OK  # it has ended before the line above
     if version != VERSION:  # its files may have another format
         raise StartError(Exit.USAGE, f"cannot compact logs: version {VERSION} is installed, but the node runs version {version}: restart the node")
-    os.nice(NICENESS)
-    with suppress(OSError):  # where Linux shares the processor among sessions first, the line above only puts it behind its own node
+    with suppress(OSError):  # where Linux shares the processor among sessions first, its niceness only puts it behind its own node
         os.setsid()
         Path("/proc/self/autogroup").write_text(str(NICENESS))
-    die_first_without_memory()
-    collector.resume()
     # With PYTHONUNBUFFERED, `sys.stdout` would drop the rest of a write that a signal interrupts.
     with open(sys.stdout.fileno(), "wb", closefd=False) as sink, paced() as pace:
         serve(sys.stdin.buffer, sink, PacedFileSystem(file_system(), pace), pace.allow)

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from cli import collector
+from broker.io import interpreter
 from cli.output import discard_output
 
 START_FLAGS = {
@@ -77,7 +77,7 @@ def _run(arguments: Sequence[str]) -> int:
 
         config, flags = simple
         return run(load(flags, os.environ, find_file(config, os.environ)))
-    collector.resume()
+    interpreter.resume_collector()
     from cli.app import app
     from cli.help import help_text
 
@@ -90,7 +90,7 @@ def _run(arguments: Sequence[str]) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a command and exit with its code."""
-    collector.pause()
+    interpreter.pause_collector()
     from cli.config import ConfigError
     from cli.exits import Exit, StartError
 

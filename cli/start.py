@@ -16,20 +16,17 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from broker.config import NodeConfig
+from broker.io import allocator, interpreter
 from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import running
-from cli import allocator, collector, file_modes, logs
+from cli import file_modes, logs
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.worker_directories import with_data
 from wal.settings import WalSettings
 from wal.system import signal_when_parent_ends
-
-SWITCH_SECONDS = 0.0005
-"""How long other threads wait for Python's lock while the event loop works. With Python's default of 5 ms, gRPC's thread delivers messages so late on
-a busy node that its peers hold it for dead. Each fsync waits for the lock twice, too."""
 
 RunNode = Callable[..., Coroutine[Any, Any, int]]
 
@@ -46,8 +43,8 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
             log.warning("%s", warning)
     log.info("Hot modules run %s", running())
     try:
-        collector.pause()
-        sys.setswitchinterval(SWITCH_SECONDS)
+        interpreter.pause_collector()
+        interpreter.switch_threads_after()
         follows = _follow_parent()
         config = node_config(settings)
         file_modes.restrict_new_files()
@@ -155,7 +152,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode) -> int:
     log = logs.logger(logs.SERVER)
     started = loop.time()
     stopping = False
-    settle = collector.resume_when_ready(loop.call_later)
+    settle = interpreter.collect_when_ready(loop.call_later)
     allocator.return_surplus(os.environ, loop.call_later)
 
     def ready() -> None:

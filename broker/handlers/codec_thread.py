@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -61,15 +60,11 @@ class CodecThread:
         held = min(DECODED_FACTOR * size, DECODED_BYTES_MAX)
         async with self._computing:
             start_ns = request.route.now_ns()
-            collects = gc.isenabled()
             self.memory.add(held)
-            gc.disable()
             try:
                 with TUNING.computing():
                     return await _to_its_end(asyncio.get_running_loop().run_in_executor(None, PAUSES.run, work, *arguments))
             finally:
-                if collects:
-                    gc.enable()
                 self.memory.add(-held)
                 end_ns = request.route.now_ns()
                 share = request.connection.administrative

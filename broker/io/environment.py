@@ -47,7 +47,7 @@ class Environment(NamedTuple):
 
 
 def start_compaction(directory: str) -> HelperProcess:
-    return HelperProcess([*chronik.program(), "compact", str(os.getpid()), chronik.__version__], directory)
+    return HelperProcess(["compact", str(os.getpid()), chronik.__version__], directory)
 
 
 def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:

@@ -1,7 +1,7 @@
-"""A process that does heavy work for the node, so that it does not hold Python's lock here. It ends with the node.
+"""Helper processes do heavy work for a node, so that it does not hold Python's lock there. This module starts, prepares and ends them.
 
-Messages travel through its standard input and output: a length of four bytes, then the content. An empty message from the process means that it is
-still working.
+Messages of a `Channel` travel through standard input and output: a length of four bytes, then the content. An empty message from the process means
+that it is still working.
 """
 
 from __future__ import annotations
@@ -9,16 +9,50 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import BinaryIO, Protocol
+from pathlib import Path
+from typing import Any, BinaryIO, Protocol
 
+import chronik
+from broker.io.interpreter import resume_collector
 from wal.errors import InvariantError
+from wal.system import die_first_without_memory
 
 LENGTH_BYTES = 4
 READ_BYTES = 64 << 10
 KILL_S = 5.0
+NICENESS = 10
+"""Clients come first, but a helper still gets a tenth of a busy processor."""
+
+
+def launch(*arguments: str, script: str = "__main__.py", **options: Any) -> subprocess.Popen[bytes]:
+    """Run a command of `chronik-server`, or of `kraft-ctl` with the script `ctl.py`. `options`: of Popen. Raises ChildProcessError."""
+    *python, server = chronik.program()
+    try:
+        return subprocess.Popen([*python, Path(server).with_name(script), *arguments], bufsize=0, **options)
+    except OSError as error:  # a missing file would look like a deleted log
+        raise ChildProcessError(errno.ECHILD, f"cannot start a process: {error}") from error
+
+
+def become_helper() -> None:
+    """Call this in the new process, after its imports."""
+    for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
+        signal.signal(number, signal.SIG_IGN)
+    os.nice(NICENESS)
+    die_first_without_memory()
+    resume_collector()
+
+
+def end(process: subprocess.Popen[bytes], grace_s: float = 0.0) -> None:
+    """Kill the process, unless it ends within `grace_s`. Blocks."""
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(grace_s)
+    process.kill()
+    with suppress(subprocess.TimeoutExpired):  # it waits for a broken disk, and ends after that
+        process.wait(KILL_S)
 
 
 def receive(source: BinaryIO) -> bytes:
@@ -45,15 +79,12 @@ class Channel(Protocol):
 class HelperProcess:
     """Implements `Channel`. One thread at a time may use it."""
 
-    def __init__(self, command: Sequence[str], directory: str) -> None:
+    def __init__(self, arguments: Sequence[str], directory: str) -> None:
         """`directory`: of the files that the process writes. Raises ChildProcessError."""
         self._directory = directory
         self._unsent = b""
         self._received = b""
-        try:
-            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
-        except OSError as error:  # a missing file would look like a deleted log
-            raise ChildProcessError(errno.ECHILD, f"cannot start a process: {error}") from error
+        self._process = launch(*arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         if self._process.stdin is None or self._process.stdout is None:
             raise InvariantError("the process has no pipes")
         self.pid = self._process.pid
@@ -90,9 +121,7 @@ class HelperProcess:
         return b""
 
     def close(self) -> None:
-        self._process.kill()
-        with suppress(subprocess.TimeoutExpired):  # it waits for a broken disk, and ends after that
-            self._process.wait(KILL_S)
+        end(self._process)
         for pipe in self._pipes:
             pipe.close()
         shutil.rmtree(self._directory, ignore_errors=True)

@@ -1,16 +1,28 @@
-"""Tunes the interpreter for what the node is doing. Owns the switch interval of threads and the threshold of the garbage collector.
+"""Owns the settings of the interpreter in all our processes: the garbage collector, and the switch interval of threads. Loop thread only.
 
-Usually the settings of the process apply, which keep latency low. With large flushes an acknowledgement takes some milliseconds anyway: frequent
-changes of the GIL, and collections of requests in flight, then only cost CPU time. Loop thread only.
+A full collection visits every object, and takes 80 ms for the 400,000 of a node's imported code. So these are frozen. Reference counting frees nearly
+everything else. The usual settings keep latency low. With large flushes an acknowledgement takes some milliseconds anyway: frequent changes of the
+GIL, and collections of requests in flight, then only cost CPU time.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+SWITCH_SECONDS = 0.0005
+"""How long other threads wait for Python's lock while the event loop works. With Python's default of 5 ms, gRPC's thread delivers messages so late on
+a busy node that its peers hold it for dead. Each fsync waits for the lock twice, too."""
+YOUNG_OBJECTS = 2_000
+"""New objects before a young collection: it takes about a millisecond. Python's default is 700."""
+MIDDLE_AFTER, FULL_AFTER = 3, 500
+"""Collections of the next younger generation before one of these. The middle one must stay short, too; a full one is rare."""
+START_LIMIT_S = 15.0
+"""The collector is switched on after this time, even if the node is not ready."""
+SETTLED_S = 10.0
+"""Time between readiness and the second freeze: by then the admin interface is imported, and clients and peers are connected."""
 BULK_BYTES = 256 << 10
 """A flush of this size begins bulk writing."""
 SMALL_BYTES = 32 << 10
@@ -19,6 +31,38 @@ BULK_SWITCH_SECONDS = 0.005
 BULK_YOUNG_OBJECTS = 10_000
 COMPUTING_SWITCH_SECONDS = 0.0002
 """While another thread runs Python code, the event loop waits this long after each of its system calls. It is interrupted as often, too."""
+
+
+def pause_collector() -> None:
+    """Switch the collector off while a node starts: it would find almost no garbage."""
+    gc.disable()
+    gc.set_threshold(YOUNG_OBJECTS, MIDDLE_AFTER, FULL_AFTER)
+
+
+def resume_collector() -> None:
+    """Switch the collector on, for commands other than `start`."""
+    gc.enable()
+
+
+def collect_when_ready(later: Callable[[float, Callable[[], None]], object]) -> Callable[[], None]:
+    """Return the function to call when the node is ready. `later(seconds, call)` is the loop's `call_later`."""
+
+    def ready() -> None:
+        _settle()
+        later(SETTLED_S, _settle)
+
+    later(START_LIMIT_S, gc.enable)
+    return ready
+
+
+def _settle() -> None:
+    """Exclude all current objects from collection, and switch it on."""
+    gc.freeze()
+    gc.enable()
+
+
+def switch_threads_after(seconds: float = SWITCH_SECONDS) -> None:
+    sys.setswitchinterval(seconds)
 
 
 class Tuning:
@@ -38,12 +82,16 @@ class Tuning:
 
     @contextmanager
     def computing(self) -> Iterator[None]:
-        """Another thread runs Python code for a long time. This takes precedence over bulk writing."""
+        """Another thread runs Python code for a long time. This takes precedence over bulk writing. Its objects must not start full collections."""
+        collects = gc.isenabled()
+        gc.disable()
         self._computing += 1
         self._apply()
         try:
             yield
         finally:
+            if collects:
+                gc.enable()
             self._computing -= 1
             self._apply()
 

@@ -9,9 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
 import socket
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
@@ -20,13 +18,14 @@ from uvicorn.config import Config
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 from uvicorn.server import ServerState
 
-from cli import collector, logs
+from broker.io.helper import become_helper
+from broker.io.interpreter import switch_threads_after
+from cli import logs
 from cli.exits import Exit
 from gateway.live.brokers import Brokers
 from gateway.live.session import Session
 from wal import system
 
-NICENESS = 10
 SWITCH_SECONDS = 0.05
 """Each thread that waits for Python's lock wakes up so often, and a new record makes hundreds wait."""
 CONNECTIONS_MAX = 500
@@ -123,12 +122,8 @@ class Server:
 
 def run() -> int:
     """Serve until the node ends. Its socket is the standard input."""
-    for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
-        signal.signal(number, signal.SIG_IGN)
-    os.nice(NICENESS)
-    sys.setswitchinterval(SWITCH_SECONDS)
-    system.die_first_without_memory()
-    collector.resume()
+    become_helper()
+    switch_threads_after(SWITCH_SECONDS)
     logs.configure("warn")
 
     async def serve() -> None:

@@ -8,21 +8,19 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from asyncio.subprocess import DEVNULL, PIPE
-from contextlib import suppress
-from pathlib import Path
+import socket
+from contextlib import AsyncExitStack, suppress
+from subprocess import DEVNULL
 from typing import Any
 
-import chronik
 from broker.config import NodeConfig
+from broker.io import helper
 from broker.node.health.problems import named
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
 from raft.address import join_address
-from wal.errors import InvariantError
 
 ARCHIVE = "diagnostics.tar.gz"
-NICENESS = 10
 
 
 async def verify(config: NodeConfig, state: TaskState) -> str:
@@ -50,26 +48,30 @@ async def collect(config: NodeConfig, state: TaskState) -> str:
 
 async def _run(state: TaskState, *arguments: str, token: str = "") -> Any:
     """Run a command, copy its progress to `state`, and return its result. Raises Refused if it has none."""
-    *python, server = chronik.program()
-    command = (*python, str(Path(server).with_name("ctl.py")), *arguments, "--format", "json")
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CHRONIKCTL_")} | {"CHRONIKCTL_CONFIG": os.devnull}
     if token:
         environment["CHRONIKCTL_TOKEN"] = token
-    process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
-    try:
-        if process.stdout is None or process.stderr is None:
-            raise InvariantError("the process has no pipes")
+    async with AsyncExitStack() as stack:
+        (stdout, out), (stderr, err) = await _stream(stack), await _stream(stack)
+        with out, err:
+            process = helper.launch(*arguments, "--format", "json", script="ctl.py", stdin=DEVNULL, stdout=out, stderr=err, env=environment)
+        stack.push_async_callback(asyncio.to_thread, helper.end, process)
         with suppress(ProcessLookupError, PermissionError):  # it has ended, or its priority is lower already
-            os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
-        output, error, code = await asyncio.gather(process.stdout.read(), _follow(process.stderr, state), process.wait())
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
+            os.setpriority(os.PRIO_PROCESS, process.pid, helper.NICENESS)
+        output, error = await asyncio.gather(stdout.read(), _follow(stderr, state))
+        code = await asyncio.to_thread(process.wait)
     try:
         return json.loads(output)
     except ValueError:
         raise Refused("failed", error or f"its process ended with {code}", f"run kraft-ctl {arguments[0]} on the machine of the node") from None
+
+
+async def _stream(stack: AsyncExitStack) -> tuple[asyncio.StreamReader, socket.socket]:
+    """A reader of what is written to the socket."""
+    ours, theirs = socket.socketpair()
+    reader, writer = await asyncio.open_connection(sock=ours)
+    stack.callback(writer.close)
+    return reader, stack.enter_context(theirs)
 
 
 async def _follow(lines: asyncio.StreamReader, state: TaskState) -> str:

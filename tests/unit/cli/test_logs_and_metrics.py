@@ -13,7 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli import allocator, logs
+from broker.io import allocator
+from cli import logs
 from cli.config import load
 from wal.metrics import Histogram
 
@@ -150,7 +151,7 @@ def test_the_allocator_is_tuned_with_glibc():
 UNUSED = """
 import re
 from pathlib import Path
-from cli import allocator
+from broker.io import allocator
 
 def resident_mib():
     return int(re.search(r"VmRSS:\\s+(\\d+)", Path("/proc/self/status").read_text())[1]) // 1024
@@ -174,7 +175,7 @@ def test_a_node_with_a_small_budget_keeps_little_unused_memory():
 PEAKS = """
 import os, re
 from pathlib import Path
-from cli import allocator
+from broker.io import allocator
 
 def resident_mib():
     return int(re.search(r"VmRSS:\\s+(\\d+)", Path("/proc/self/status").read_text())[1]) // 1024

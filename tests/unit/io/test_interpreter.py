@@ -33,9 +33,12 @@ def test_large_flushes_tune_for_throughput_until_a_small_one(tuning: Tuning) -> 
 @pytest.mark.parametrize(("before", "during", "after"), [(0, BULK_BYTES, BULK_SWITCH_SECONDS), (BULK_BYTES, 0, USUAL_SECONDS)])
 def test_bulk_writing_may_begin_or_end_while_another_thread_computes(tuning: Tuning, before: int, during: int, after: float) -> None:
     tuning.on_flush(before)
+    collects = gc.isenabled()
     with tuning.computing():
         tuning.on_flush(during)
         assert sys.getswitchinterval() == pytest.approx(COMPUTING_SWITCH_SECONDS, rel=0.05)
+        assert not gc.isenabled()
+    assert gc.isenabled() == collects
     assert sys.getswitchinterval() == pytest.approx(after)
     tuning.on_flush(0)
     assert sys.getswitchinterval() == pytest.approx(USUAL_SECONDS)

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from broker.io import allocator
 from broker.memory import MemoryBudget
 from broker.network import blocked_by
 from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener
 from broker.network.stats import NetworkStats
-from cli import allocator
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import FETCH, METADATA, PRODUCE, Server
 

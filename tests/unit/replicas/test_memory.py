@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from broker.io.allocator import MIB, other_bytes_max
 from broker.memory import OTHER, MemoryBudget
 from broker.network.pressure import Pressure
 from broker.partition.read_cache import ReadCache
 from broker.replicas.memory import INTERVAL_MS, LOG, PENDING_LIMIT_BYTES, READ_CACHE, CacheShrinker, MemoryWatch
-from cli.allocator import MIB, other_bytes_max
 from tests.clock import ManualClock
 from wal.entry import Entry, EntryKind, GroupId
 from wal.logs.log_cache import LogCache

@@ -7,29 +7,29 @@ import sys
 
 SCRIPT = """
 import gc
-from cli import collector
+from broker.io import interpreter
 
 calls = []
-collector.pause()
+interpreter.pause_collector()
 assert not gc.isenabled()
-ready = collector.resume_when_ready(lambda seconds, call: calls.append((seconds, call)))
-assert [seconds for seconds, _ in calls] == [collector.START_LIMIT_S]
+ready = interpreter.collect_when_ready(lambda seconds, call: calls.append((seconds, call)))
+assert [seconds for seconds, _ in calls] == [interpreter.START_LIMIT_S]
 calls[0][1]()
 assert gc.isenabled() and gc.get_freeze_count() == 0, "a node that is never ready collects all the same"
-collector.pause()
+interpreter.pause_collector()
 ready()
 frozen = gc.get_freeze_count()
-assert gc.isenabled() and frozen > 1000 and gc.get_threshold()[0] == collector.YOUNG_OBJECTS
+assert gc.isenabled() and frozen > 1000 and gc.get_threshold()[0] == interpreter.YOUNG_OBJECTS
 kept = [[] for _ in range(5000)]
-assert calls[1][0] == collector.SETTLED_S
+assert calls[1][0] == interpreter.SETTLED_S
 calls[1][1]()
 assert gc.get_freeze_count() >= frozen + 5000, "what came until then stays, too"
 cycle = []
 cycle.append(cycle)
 del cycle
 assert gc.collect() >= 1, "what is made later is still freed"
-collector.pause()
-collector.resume()
+interpreter.pause_collector()
+interpreter.resume_collector()
 assert gc.isenabled()
 """
 

@@ -12,6 +12,7 @@ import ctypes
 import mmap
 import os
 from collections.abc import Callable, Mapping
+from typing import Any
 
 from broker.memory import OTHER, MemoryBudget
 
@@ -45,13 +46,16 @@ CEILING_INTERVAL_S_MIN = 0.01
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8
 
 
+def _libc(env: Mapping[str, str], function: str) -> Any:
+    """A function of glibc; None when the tuning is switched off, or if there is none."""
+    if env.get("CHRONIK_ALLOCATOR", "") == "default" or "CS_GNU_LIBC_VERSION" not in os.confstr_names:
+        return None
+    return getattr(ctypes.CDLL(None), function, None)
+
+
 def tune(env: Mapping[str, str], budget_bytes: int) -> bool:
     """Set malloc's limits for this process; call it before the first large allocation. False when switched off or impossible."""
-    if env.get("CHRONIK_ALLOCATOR", "") == "default" or "CS_GNU_LIBC_VERSION" not in os.confstr_names:
-        return False
-    try:
-        mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError):
+    if (mallopt := _libc(env, "mallopt")) is None:
         return False
     # 32 MiB is the largest mmap threshold that glibc accepts on 64 bits.
     wanted = (
@@ -138,12 +142,8 @@ class _Mallinfo2(ctypes.Structure):
 
 def surplus(env: Mapping[str, str]) -> Surplus | None:
     """None when the tuning is switched off, or without glibc 2.33."""
-    if env.get("CHRONIK_ALLOCATOR", "") == "default":
-        return None
-    try:
-        libc = ctypes.CDLL(None)
-        mallinfo, trim = libc.mallinfo2, libc.malloc_trim
-    except (OSError, AttributeError):
+    mallinfo, trim = _libc(env, "mallinfo2"), _libc(env, "malloc_trim")
+    if mallinfo is None:
         return None
     mallinfo.restype = _Mallinfo2
     return Surplus(lambda: int(mallinfo().fordblks), lambda: trim(0))
@@ -163,12 +163,11 @@ def return_surplus(env: Mapping[str, str], later: Callable[[float, Callable[[], 
 
 def keep_within_budget(env: Mapping[str, str], budget: MemoryBudget, later: Callable[[float, Callable[[], None]], object]) -> None:
     """Watch resident memory from now on, see `Ceiling`. Does nothing when switched off, or without glibc and /proc."""
-    if env.get("CHRONIK_ALLOCATOR", "") == "default":
+    if (trim := _libc(env, "malloc_trim")) is None:
         return
     try:
-        trim = ctypes.CDLL(None).malloc_trim
         statm = os.open("/proc/self/statm", os.O_RDONLY)  # stays open, because descriptors may run out
-    except (OSError, AttributeError):
+    except OSError:
         return
     ceiling = Ceiling(budget, lambda: int(os.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
 

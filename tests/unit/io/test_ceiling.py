@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from broker.io.allocator import CEILING_INTERVAL_S_MIN, MIB, Ceiling
 from broker.memory import MemoryBudget
-from cli.allocator import CEILING_INTERVAL_S_MIN, MIB, Ceiling
 
 
 class Process:
