@@ -15,8 +15,7 @@ from fastapi import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from admin_api.answers import error
-from admin_api.local_token import PROOF, LocalToken
-from admin_api.server import SOCKET_CLIENT
+from admin_api.local_token import PROOF, SOCKET_CLIENT, LocalToken
 from broker.config import AdminConfig
 from broker.node.parts.refused import Refused
 

@@ -19,6 +19,8 @@ from urllib.parse import quote, unquote
 FILE = "admin.header"
 """Contains a whole header, for `curl -H @FILE`: other users could see a token on a command line."""
 HEADER = "Chronik-Token-File"
+SOCKET_CLIENT = ("unix", 0)
+"""The address of clients on the Unix socket. Only the node's user can open it."""
 PROOF = b"proof-"
 _CONTENT = re.compile(rb"Authorization: Bearer (local-[0-9a-f]{64})\n")
 

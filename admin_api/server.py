@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from admin_api.local_token import LocalToken
+from admin_api.local_token import SOCKET_CLIENT, LocalToken
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("chronik_server")
 
-SOCKET_CLIENT = ("unix", 0)
-"""The address of clients on the Unix socket. Only the node's user can open it."""
 CONNECTIONS_MAX = 64
 """Further connections are closed at once. Health probes, Prometheus and the command line need a few."""
 HEAD_BYTES_MAX = 16 * 1024

@@ -67,8 +67,10 @@ def _run(arguments: Sequence[str]) -> int:
 
         return compact.run(int(arguments[1]), arguments[2])
     if list(arguments) == ["live"]:
+        from cli import logs
         from gateway.live import process
 
+        logs.configure("warn")
         return process.run()
     simple = parse_simple_start(arguments)
     if simple is not None:

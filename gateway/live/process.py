@@ -20,8 +20,6 @@ from uvicorn.server import ServerState
 
 from broker.io.helper import become_helper
 from broker.io.interpreter import switch_threads_after
-from cli import logs
-from cli.exits import Exit
 from gateway.live.brokers import Brokers
 from gateway.live.session import Session
 from wal import system
@@ -94,7 +92,7 @@ class Server:
         """Receive one connection."""
         data, descriptors, _, _ = socket.recv_fds(self._node, HANDOVER_BYTES_MAX, 1)
         if not data:
-            os._exit(Exit.OK)  # the node has ended; its clients continue on another one
+            os._exit(0)  # the node has ended; its clients continue on another one
         if descriptors:
             task = self._loop.create_task(self._open(socket.socket(fileno=descriptors[0]), json.loads(data)))
             self._tasks.add(task)
@@ -124,7 +122,6 @@ def run() -> int:
     """Serve until the node ends. Its socket is the standard input."""
     become_helper()
     switch_threads_after(SWITCH_SECONDS)
-    logs.configure("warn")
 
     async def serve() -> None:
         server = Server(socket.socket(fileno=os.dup(0)))
@@ -132,4 +129,4 @@ def run() -> int:
         del server
 
     asyncio.run(serve())
-    return Exit.OK
+    return 0
