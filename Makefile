@@ -60,7 +60,7 @@ check: $(STAMP)
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python -m broker.protocol.generator --check
-	$(BIN)/python -m broker.handlers.table --check
+	$(BIN)/python -m broker.node.apis_page --check
 	$(BIN)/python -m raft.transport.generate --check
 
 format: $(STAMP)
@@ -80,7 +80,7 @@ conformance-admin: $(STAMP)
 
 generate: $(STAMP)
 	$(BIN)/python -m broker.protocol.generator
-	$(BIN)/python -m broker.handlers.table
+	$(BIN)/python -m broker.node.apis_page
 	$(BIN)/python -m raft.transport.generate
 	$(BIN)/python -m pytest -q tests/golden/test_references.py --rewrite-golden
 

@@ -110,9 +110,9 @@ COMPILED = (
     "broker/replicas/memory",
     "broker/coordinator/runtime/partitioning",
     "broker/handlers/fetch",
-    "broker/handlers/fetch_session",
+    "broker/serving/fetch_session",
     "broker/handlers/produce",
-    "broker/handlers/services",
+    "broker/serving/services",
 )
 """The modules that every produce and fetch request runs through, and what they pass to each other (docs/adr/0045 says how they were chosen)."""
 

@@ -7,41 +7,24 @@ request; TxnOffsetCommit adds the partition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.coordinator.transactions.machine import Answer
 from broker.errors import ErrorCode
-from broker.handlers.routes import callback_route, limited
-from broker.handlers.services import Services
-from broker.handlers.transactions import fenced_code
-from broker.network.request import Request, Route
+from broker.network.request import Handler, Request
 from broker.protocol._generated.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 from broker.protocol.message import Message
-
-KEY = 25
-VERSIONS = (0, 4)
-
-
-def route(services: Services) -> Route:
-    ordinary = callback_route(services, KEY, VERSIONS, AddOffsetsToTxnRequest, handle, on_error)
-    handle_now = ordinary.handle
-
-    def run(request: Request) -> Coroutine[Any, Any, None] | None:
-        if GROUPS_TOPIC in services.broker.image.topics:
-            return handle_now(request)
-        body, _ = AddOffsetsToTxnRequest.decode(request.buffer, request.position, request.api_version)  # the buffer is reused after this call
-        return _create_topic_and_handle(services, request, body)
-
-    ordinary.handle = run
-    return ordinary
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api
+from broker.serving.permissions import Need, Rule
+from broker.serving.routes import replying, returning
+from broker.serving.services import Services
+from broker.serving.transactions import fenced_code
 
 
-async def _create_topic_and_handle(services: Services, request: Request, body: AddOffsetsToTxnRequest) -> None:
+async def _create_topic_and_handle(services: Services, request: Request, body: AddOffsetsToTxnRequest) -> Message:
     """Create `__consumer_offsets` first. FindCoordinator, which creates it otherwise, comes only after this request."""
-    request.error_response = lambda code, message: on_error(body, code, message).encode(request.api_version)
-    limited(services, request, body, on_error)
     await services.broker.coordination.internal_topics.ensure(GROUPS_TOPIC)
     answered: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
 
@@ -50,7 +33,7 @@ async def _create_topic_and_handle(services: Services, request: Request, body: A
             answered.set_result(answer)
 
     handle(services, request, body, reply)
-    request.reply((await answered).encode(request.api_version))
+    return await answered
 
 
 def handle(services: Services, request: Request, body: AddOffsetsToTxnRequest, reply: Callable[[Message], None]) -> None:
@@ -70,3 +53,19 @@ def handle(services: Services, request: Request, body: AddOffsetsToTxnRequest, r
 
 def on_error(body: AddOffsetsToTxnRequest, code: int, message: str) -> AddOffsetsToTxnResponse:
     return AddOffsetsToTxnResponse(error_code=code)
+
+
+def _handler(services: Services, api: Api[AddOffsetsToTxnRequest]) -> Handler:
+    now, later = replying(handle)(services, api), returning(_create_topic_and_handle)(services, api)
+    return lambda request: now(request) if GROUPS_TOPIC in services.broker.image.topics else later(request)
+
+
+API = Api(
+    AddOffsetsToTxnRequest,
+    AddOffsetsToTxnResponse,
+    versions=(0, 4),
+    rights=Rule([Need(Operation.WRITE, Resource.TRANSACTIONAL_ID, "transactional_id"), Need(Operation.READ, Resource.GROUP, "group_id")]),
+    handler=_handler,
+    on_error=on_error,
+    steady=True,
+)

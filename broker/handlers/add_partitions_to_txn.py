@@ -8,14 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from broker.coordinator.transactions.state import TopicPartition
 from broker.errors import ErrorCode
-from broker.handlers.long_responses import Steps
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.handlers.transactions import fenced_code, partition_errors
-from broker.network.request import Request, Route
+from broker.network.request import REQUEST_BYTES_MAX, Request
 from broker.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
@@ -25,17 +22,18 @@ from broker.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 )
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.long_responses import Steps
+from broker.serving.permissions import Access, Each, Limited, Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from broker.serving.transactions import fenced_code, partition_errors
 
-KEY = 24
-VERSIONS = (0, 5)
 FIRST_VERSION_BATCHED = 4
 FIRST_VERSION_ABORTABLE = 5
 
 Errors = Callable[[dict[TopicPartition, ErrorCode]], None]
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, AddPartitionsToTxnRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: AddPartitionsToTxnRequest, reply: Reply) -> None:
@@ -109,3 +107,31 @@ def on_error(body: AddPartitionsToTxnRequest, code: int, message: str) -> AddPar
     return AddPartitionsToTxnResponse(
         error_code=code, results_by_topic_v3_and_below=[found for topic, errors in topics for found in _topics([topic], errors, 0)]
     )
+
+
+def _added_partitions(access: Access, body: Any) -> Limited:
+    """All partitions are added to the transaction, or none."""
+    if access.version >= 4:  # in Kafka, only brokers use these versions
+        access.need(Operation.CLUSTER_ACTION, Resource.CLUSTER)
+        return body, None
+    access.need(Operation.WRITE, Resource.TRANSACTIONAL_ID, body.v3_and_below_transactional_id)
+    asked, answered = "v3_and_below_topics", "results_by_topic_v3_and_below"
+    remaining, finish = Each(asked, answered, Need(Operation.WRITE, Resource.TOPIC, "name")).limit(access, body)
+    if finish is None or remaining is None:
+        return remaining, finish
+    rest = access.on_error(remaining, ErrorCode.OPERATION_NOT_ATTEMPTED, "")
+    return None, lambda _: finish(rest)
+
+
+API = Api(
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    versions=(0, 5),
+    rights=Rule(limit=_added_partitions, text="WRITE on the transactional id; WRITE on each topic"),
+    handler=replying(handle),
+    on_error=on_error,
+    steady=True,
+    splits=[Split(("transactions",), ("results_by_transaction",), expanding=(("transactions",), 1), since=4)],
+    urgent_bytes=16 * 1024,
+    request_bytes_max=REQUEST_BYTES_MAX,
+)

@@ -5,19 +5,17 @@ v1 same · v2 flexible. Superseded by IncrementalAlterConfigs (KIP-339); older t
 
 from __future__ import annotations
 
-from broker.handlers.altering import Alteration, alter
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
+from typing import Any
+
 from broker.metadata.operations.operations import ConfigOp
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.alter_configs import AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse
-
-KEY = 33
-VERSIONS = (0, 2)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, AlterConfigsRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.altering import Alteration, alter
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_settings
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 async def handle(services: Services, request: Request, body: AlterConfigsRequest) -> AlterConfigsResponse:
@@ -45,3 +43,19 @@ def on_error(body: AlterConfigsRequest, code: int, message: str) -> AlterConfigs
             for resource in body.resources
         ]
     )
+
+
+def _replaces_cluster_settings(element: Any) -> bool:
+    """AlterConfigs removes all settings that it does not name, also those of ACLs."""
+    return element.resource_type == 4 and not element.resource_name
+
+
+API = Api(
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    versions=(0, 2),
+    rights=on_settings(Operation.ALTER_CONFIGS, "responses", _replaces_cluster_settings, "; for all brokers together, also ALTER"),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("resources",), ("responses",))],
+)

@@ -7,23 +7,19 @@ partition replaces one replica at a time: a learner catches up and becomes a vot
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
+from broker.security.acls import Operation
+from broker.serving.api import PARTITIONS, Api, Split, only_code
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 from wal.entry import META_TOPIC
-
-KEY = 45
-VERSIONS = (0, 1)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, AlterPartitionReassignmentsRequest, handle, on_error, error_body)
 
 
 async def handle(services: Services, request: Request, body: AlterPartitionReassignmentsRequest) -> AlterPartitionReassignmentsResponse:
@@ -62,5 +58,13 @@ def on_error(body: AlterPartitionReassignmentsRequest, code: int, message: str) 
     return AlterPartitionReassignmentsResponse(error_code=code, error_message=text, responses=topics)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return AlterPartitionReassignmentsResponse(error_code=code).encode(version)
+API = Api(
+    AlterPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsResponse,
+    versions=(0, 1),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(AlterPartitionReassignmentsResponse),
+    splits=[Split(PARTITIONS, ("responses", "partitions"))],
+)

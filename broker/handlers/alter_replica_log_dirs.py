@@ -9,23 +9,19 @@ import os
 from collections.abc import Callable
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.topic_names import is_topic_name
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-
-KEY = 34
-VERSIONS = (1, 2)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, AlterReplicaLogDirsRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:
@@ -58,3 +54,14 @@ def _answer(body: AlterReplicaLogDirsRequest, outcome: Callable[[str, str, int],
                 for partition in asked.partitions
             ]
     return AlterReplicaLogDirsResponse(results=list(topics.values()))
+
+
+API = Api(
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    versions=(1, 2),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("dirs", "topics", "partitions"), ("results", "partitions"))],
+)

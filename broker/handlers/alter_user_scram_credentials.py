@@ -7,29 +7,25 @@ forwards it to the controller.
 from __future__ import annotations
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.records import CredentialChanged
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
     ScramCredentialUpsertion,
 )
+from broker.security.acls import Operation
 from broker.security.credentials import SHA_256, SHA_512, credential_of
-
-KEY = 51
-VERSIONS = (0, 0)
+from broker.serving.api import Api
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 TIMEOUT_MS = 30_000
 CHANGES_MAX = 1_000
 """Their keys take 20 ms."""
 MECHANISM_NAMES = {1: SHA_256, 2: SHA_512}
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, AlterUserScramCredentialsRequest, handle, on_error)
 
 
 async def handle(services: Services, request: Request, body: AlterUserScramCredentialsRequest) -> AlterUserScramCredentialsResponse:
@@ -55,3 +51,13 @@ def on_error(body: AlterUserScramCredentialsRequest, code: int, message: str) ->
     return AlterUserScramCredentialsResponse(
         results=[AlterUserScramCredentialsResult(user=user, error_code=code, error_message=text) for user in users]
     )
+
+
+API = Api(
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
+    versions=(0, 0),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+)

@@ -10,9 +10,7 @@ from __future__ import annotations
 import re
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
@@ -20,9 +18,10 @@ from broker.protocol._generated.api_versions import (
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
-
-KEY = 18
-VERSIONS = (0, 4)
+from broker.serving.api import Api, only_code
+from broker.serving.permissions import OPEN
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 # Kafka's tools enable their functions by the finalized level of metadata.version. 25 = 4.0-IV3, 7 = 3.3-IV3.
 METADATA_VERSION = 25
@@ -31,10 +30,6 @@ METADATA_VERSION_LOWEST = 7
 TRANSACTION_VERSION = 2
 
 _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?\Z")
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, ApiVersionsRequest, handle, error_body=error_body)
 
 
 def handle(services: Services, request: Request, body: ApiVersionsRequest) -> ApiVersionsResponse:
@@ -55,5 +50,16 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
     )
 
 
-def error_body(version: int, code: int) -> bytes:
-    return ApiVersionsResponse(error_code=code).encode(version)
+def on_error(body: ApiVersionsRequest, code: int, message: str) -> ApiVersionsResponse:
+    return ApiVersionsResponse(error_code=code)
+
+
+API = Api(
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    versions=(0, 4),
+    rights=OPEN,
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(ApiVersionsResponse),
+)

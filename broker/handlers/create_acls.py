@@ -6,20 +6,15 @@ One that exists already is no error. Any broker accepts the request and forwards
 from __future__ import annotations
 
 from broker.handlers.describe_acls import check_active
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
-from broker.security.acls import Acl
-
-KEY = 30
-VERSIONS = (1, 3)
+from broker.security.acls import Acl, Operation
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 TIMEOUT_MS = 30_000
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, CreateAclsRequest, handle, on_error)
 
 
 async def handle(services: Services, request: Request, body: CreateAclsRequest) -> CreateAclsResponse:
@@ -34,3 +29,14 @@ async def handle(services: Services, request: Request, body: CreateAclsRequest) 
 
 def on_error(body: CreateAclsRequest, code: int, message: str) -> CreateAclsResponse:
     return CreateAclsResponse(results=[AclCreationResult(error_code=code, error_message=message or None) for _ in body.creations])
+
+
+API = Api(
+    CreateAclsRequest,
+    CreateAclsResponse,
+    versions=(1, 3),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("creations",), ("results",), elements=250)],
+)

@@ -9,25 +9,21 @@ from collections import Counter
 from collections.abc import Sequence
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.leaders_wait import wait_for_leaders
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.topics import check_partition_count
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 )
-
-KEY = 37
-VERSIONS = (0, 3)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, CreatePartitionsRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.api import Api, Split
+from broker.serving.leaders_wait import wait_for_leaders
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 async def handle(services: Services, request: Request, body: CreatePartitionsRequest) -> CreatePartitionsResponse:
@@ -71,3 +67,14 @@ def on_error(body: CreatePartitionsRequest, code: int, message: str) -> CreatePa
             for name in dict.fromkeys(topic.name for topic in body.topics)
         ]
     )
+
+
+API = Api(
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    versions=(0, 3),
+    rights=Rule(each=each_topic(Operation.ALTER, "results")),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("topics",), ("results",))],
+)

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.leaders_wait import wait_for_leaders
-from broker.handlers.routes import typed_route
-from broker.handlers.services import ZERO_ID, Services
-from broker.handlers.topic_settings import DescribedSetting, SettingsView
 from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.operations import NewTopic
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.create_topics import (
     CreatableTopic,
     CreatableTopicConfigs,
@@ -23,13 +20,14 @@ from broker.protocol._generated.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-
-KEY = 19
-VERSIONS = (2, 7)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, CreateTopicsRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.authorization import DENIED
+from broker.serving.leaders_wait import wait_for_leaders
+from broker.serving.permissions import Access, Need, Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import ZERO_ID, Services
+from broker.serving.topic_settings import DescribedSetting, SettingsView
 
 
 async def handle(services: Services, request: Request, body: CreateTopicsRequest) -> CreateTopicsResponse:
@@ -106,3 +104,22 @@ def _encode(view: SettingsView, defaults: dict[str, CreatableTopicConfigs], name
         replication_factor=len(topic.partitions[0].replicas) if topic.partitions else -1,
         configs=list((defaults | _describe(view.topic(topic.configs, topic.configs))).values()),
     )
+
+
+def _created_topics(access: Access, body: Any, response: Any) -> None:
+    for topic in response.topics:
+        if not topic.error_code and not access.rights.may(Operation.DESCRIBE_CONFIGS, Resource.TOPIC, topic.name):
+            topic.topic_config_error_code = DENIED[Resource.TOPIC]
+            topic.num_partitions = topic.replication_factor = -1
+            topic.configs = []
+
+
+API = Api(
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    versions=(2, 7),
+    rights=Rule(any_of=[Need(Operation.CREATE, Resource.CLUSTER)], each=each_topic(Operation.CREATE), show=_created_topics),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("topics",), ("topics",), elements=250)],
+)

@@ -4,27 +4,22 @@ from __future__ import annotations
 
 from broker.errors import KafkaError
 from broker.handlers.describe_acls import check_active, checked_filter
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.operations.draft import ItemResult
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.delete_acls import (
     DeleteAclsFilterResult,
     DeleteAclsMatchingAcl,
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from broker.security.acls import AclFilter, Acls, of_named_resource
-
-KEY = 31
-VERSIONS = (1, 3)
+from broker.security.acls import AclFilter, Acls, Operation, of_named_resource
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 TIMEOUT_MS = 30_000
 SEARCHED_MAX = 10_000
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DeleteAclsRequest, handle, on_error)
 
 
 async def handle(services: Services, request: Request, body: DeleteAclsRequest) -> DeleteAclsResponse:
@@ -84,3 +79,14 @@ def _encode(result: ItemResult) -> DeleteAclsFilterResult:
 
 def on_error(body: DeleteAclsRequest, code: int, message: str) -> DeleteAclsResponse:
     return DeleteAclsResponse(filter_results=[DeleteAclsFilterResult(error_code=code, error_message=message or None) for _ in body.filters])
+
+
+API = Api(
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+    versions=(1, 3),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("filters",), ("filter_results",))],
+)

@@ -5,18 +5,14 @@ from __future__ import annotations
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
-
-KEY = 42
-VERSIONS = (0, 2)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, DeleteGroupsRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.permissions import Each, Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: DeleteGroupsRequest, reply: Reply) -> None:
@@ -45,3 +41,14 @@ def handle(services: Services, request: Request, body: DeleteGroupsRequest, repl
 
 def on_error(body: DeleteGroupsRequest, code: int, message: str) -> DeleteGroupsResponse:
     return DeleteGroupsResponse(results=[DeletableGroupResult(group_id=name, error_code=code) for name in body.groups_names])
+
+
+API = Api(
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    versions=(0, 2),
+    rights=Rule(each=[Each("groups_names", "results", Need(Operation.DELETE, Resource.GROUP))]),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[Split(("groups_names",), ("results",))],
+)

@@ -10,25 +10,21 @@ import asyncio
 from collections.abc import Callable
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.image import TopicImage
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.delete_records import (
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
-
-KEY = 21
-VERSIONS = (0, 2)
+from broker.security.acls import Operation
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 TIMEOUT_MS_MIN, TIMEOUT_MS_MAX = 100, 300_000
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DeleteRecordsRequest, handle, on_error)
 
 
 async def handle(services: Services, request: Request, body: DeleteRecordsRequest) -> DeleteRecordsResponse:
@@ -88,3 +84,14 @@ def on_error(body: DeleteRecordsRequest, code: int, message: str) -> DeleteRecor
             for topic in body.topics
         ]
     )
+
+
+API = Api(
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    versions=(0, 2),
+    rights=Rule(each=each_topic(Operation.DELETE)),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

@@ -9,19 +9,15 @@ from collections import Counter
 from collections.abc import Sequence
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import ZERO_ID, Services
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import TopicResult
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
-
-KEY = 20
-VERSIONS = (1, 6)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DeleteTopicsRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.permissions import Each, Need, Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import ZERO_ID, Services
 
 
 async def handle(services: Services, request: Request, body: DeleteTopicsRequest) -> DeleteTopicsResponse:
@@ -73,3 +69,17 @@ def _identity(asked: DeleteTopicState, topic: TopicImage | None) -> str | bytes:
 
 def _asked(body: DeleteTopicsRequest) -> list[DeleteTopicState]:
     return [*body.topics, *(DeleteTopicState(name=name) for name in body.topic_names)]
+
+
+API = Api(
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    versions=(1, 6),
+    rights=Rule(
+        any_of=[Need(Operation.DELETE, Resource.CLUSTER)],
+        each=[*each_topic(Operation.DELETE, "responses"), Each("topic_names", "responses", Need(Operation.DELETE, Resource.TOPIC))],
+    ),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("topics",), ("responses",), since=6), Split(("topic_names",), ("responses",))],
+)

@@ -9,20 +9,16 @@ import asyncio
 from itertools import groupby
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.delete_acls import DeleteAclsFilter
 from broker.protocol._generated.describe_acls import AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse
 from broker.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource, select
+from broker.serving.api import Api, only_code
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
-KEY = 29
-VERSIONS = (1, 3)
 RESOURCES_PER_TURN = 1_000
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeAclsRequest, handle, on_error, error_body)
 
 
 async def handle(services: Services, request: Request, body: DescribeAclsRequest) -> DescribeAclsResponse:
@@ -69,5 +65,12 @@ def on_error(body: DescribeAclsRequest, code: int, message: str) -> DescribeAcls
     return DescribeAclsResponse(error_code=code, error_message=message or None)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return DescribeAclsResponse(error_code=code).encode(version)
+API = Api(
+    DescribeAclsRequest,
+    DescribeAclsResponse,
+    versions=(1, 3),
+    rights=on_cluster(Operation.DESCRIBE),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(DescribeAclsResponse),
+)

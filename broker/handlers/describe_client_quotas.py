@@ -5,17 +5,13 @@ v1 flexible.
 
 from __future__ import annotations
 
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_client_quotas import DescribeClientQuotasRequest, DescribeClientQuotasResponse
-
-KEY = 48
-VERSIONS = (0, 1)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeClientQuotasRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.api import Api
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: DescribeClientQuotasRequest) -> DescribeClientQuotasResponse:
@@ -24,3 +20,13 @@ def handle(services: Services, request: Request, body: DescribeClientQuotasReque
 
 def on_error(body: DescribeClientQuotasRequest, code: int, message: str) -> DescribeClientQuotasResponse:
     return DescribeClientQuotasResponse(error_code=code, error_message=message or None, entries=None)
+
+
+API = Api(
+    DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse,
+    versions=(0, 1),
+    rights=on_cluster(Operation.DESCRIBE_CONFIGS),
+    handler=returning(handle),
+    on_error=on_error,
+)

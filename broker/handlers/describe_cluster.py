@@ -6,21 +6,15 @@ v1 endpoint type (KIP-919; every controller is a broker here) · v2 fenced broke
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.permissions import cluster_operations
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_cluster import DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse
-
-KEY = 60
-VERSIONS = (0, 2)
+from broker.serving.api import Api, only_code
+from broker.serving.permissions import OPEN, cluster_operations
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 _BROKERS = 1
 _CONTROLLERS = 2
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeClusterRequest, handle, on_error, error_body)
 
 
 def handle(services: Services, request: Request, body: DescribeClusterRequest) -> DescribeClusterResponse:
@@ -45,5 +39,12 @@ def on_error(body: DescribeClusterRequest, code: int, message: str) -> DescribeC
     return DescribeClusterResponse(error_code=code, error_message=message or None)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return DescribeClusterResponse(error_code=code).encode(version)
+API = Api(
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    versions=(0, 2),
+    rights=OPEN,
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(DescribeClusterResponse),
+)

@@ -9,12 +9,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.altering import BROKER, TOPIC, unsupported_resource
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.handlers.topic_settings import ConfigSource, DescribedSetting
 from broker.metadata.topic_names import check_topic_name
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -23,13 +19,13 @@ from broker.protocol._generated.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
-
-KEY = 32
-VERSIONS = (1, 4)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeConfigsRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.altering import BROKER, TOPIC, unsupported_resource
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_settings
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from broker.serving.topic_settings import ConfigSource, DescribedSetting
 
 
 def handle(services: Services, request: Request, body: DescribeConfigsRequest) -> DescribeConfigsResponse:
@@ -105,3 +101,14 @@ def _encode(setting: DescribedSetting, body: DescribeConfigsRequest) -> Describe
             DescribeConfigsSynonym(name=name, value=None if definition.sensitive else value, source=source) for name, value, source in setting.origins
         ]
     return result
+
+
+API = Api(
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    versions=(1, 4),
+    rights=on_settings(Operation.DESCRIBE_CONFIGS, "results"),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("resources",), ("results",), elements=10, expanding=(("resources",), 10))],
+)

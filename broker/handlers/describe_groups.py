@@ -8,21 +8,16 @@ from __future__ import annotations
 
 from broker.coordinator.groups.group import GroupState
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator
-from broker.handlers.permissions import allowed_operations
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_groups import DescribedGroup, DescribedGroupMember, DescribeGroupsRequest, DescribeGroupsResponse
-from broker.security.acls import Resource
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.permissions import Each, Need, Rule, allowed_operations
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 15
-VERSIONS = (0, 6)
 FIRST_VERSION_NOT_FOUND = 6
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, DescribeGroupsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: DescribeGroupsRequest, reply: Reply) -> None:
@@ -70,3 +65,14 @@ def _failed(group_id: str, code: int, message: str | None, state: str = "") -> D
 
 def on_error(body: DescribeGroupsRequest, code: int, message: str) -> DescribeGroupsResponse:
     return DescribeGroupsResponse(groups=[_failed(group_id, code, message or None) for group_id in body.groups])
+
+
+API = Api(
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    versions=(0, 6),
+    rights=Rule(each=[Each("groups", "groups", Need(Operation.DESCRIBE, Resource.GROUP))]),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[Split(("groups",), ("groups",), expanding=(("groups",), 1))],
+)

@@ -8,11 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.errors import ErrorCode
-from broker.handlers.long_responses import Build, Steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
@@ -20,13 +16,12 @@ from broker.protocol._generated.describe_log_dirs import (
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-
-KEY = 35
-VERSIONS = (1, 5)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeLogDirsRequest, handle, on_error, error_body)
+from broker.security.acls import Operation
+from broker.serving.api import Api, only_code
+from broker.serving.long_responses import Build, Steps
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: DescribeLogDirsRequest) -> Build:
@@ -62,5 +57,18 @@ def on_error(body: DescribeLogDirsRequest, code: int, message: str) -> DescribeL
     return DescribeLogDirsResponse(error_code=code)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return DescribeLogDirsResponse(error_code=ErrorCode(code)).encode(version)
+def _injected(body: DescribeLogDirsRequest, code: int, version: int) -> DescribeLogDirsResponse:
+    results = [DescribeLogDirsResult(error_code=code)] if version < 3 else []
+    return DescribeLogDirsResponse(error_code=code, results=results)
+
+
+API = Api(
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    versions=(1, 5),
+    rights=on_cluster(Operation.DESCRIBE),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(DescribeLogDirsResponse),
+    injected=_injected,
+)

@@ -5,10 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from broker.errors import ErrorCode
-from broker.handlers.long_responses import Build, Steps, in_steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
@@ -16,15 +13,15 @@ from broker.protocol._generated.describe_producers import (
     ProducerState,
     TopicResponse,
 )
+from broker.security.acls import Operation
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.long_responses import Build, Steps, in_steps
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
-KEY = 61
-VERSIONS = (0, 0)
 PRODUCER_ELEMENTS = 5
 """A producer takes as long as so many elements of other responses."""
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeProducersRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: DescribeProducersRequest) -> Build:
@@ -72,3 +69,14 @@ def on_error(body: DescribeProducersRequest, code: int, message: str) -> Describ
             for topic in body.topics
         ]
     )
+
+
+API = Api(
+    DescribeProducersRequest,
+    DescribeProducersResponse,
+    versions=(0, 0),
+    rights=Rule(each=each_topic(Operation.READ)),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("topics", "partition_indexes"), PARTITIONS, expanding=(("topics", "partition_indexes"), 1))],
+)

@@ -7,10 +7,7 @@ accepts the request and asks the leader of the metadata.
 from __future__ import annotations
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.broker import QuorumMember, QuorumStatus
-from broker.handlers.routes import typed_route
-from broker.handlers.services import ZERO_ID, Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
@@ -20,17 +17,16 @@ from broker.protocol._generated.describe_quorum import (
     Node,
     ReplicaState,
 )
+from broker.security.acls import Operation
+from broker.serving.api import PARTITIONS, Api, Split, only_code
+from broker.serving.broker import QuorumMember, QuorumStatus
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import ZERO_ID, Services
 from wal.entry import META_TOPIC
-
-KEY = 55
-VERSIONS = (0, 2)
 
 _NAMES = ("__cluster_metadata", META_TOPIC)
 _LISTENER = "RAFT"
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeQuorumRequest, handle, on_error, error_body)
 
 
 async def handle(services: Services, request: Request, body: DescribeQuorumRequest) -> DescribeQuorumResponse:
@@ -106,5 +102,13 @@ def on_error(body: DescribeQuorumRequest, code: int, message: str) -> DescribeQu
     return DescribeQuorumResponse(error_code=code, error_message=message or None)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return DescribeQuorumResponse(error_code=code).encode(version)
+API = Api(
+    DescribeQuorumRequest,
+    DescribeQuorumResponse,
+    versions=(0, 2),
+    rights=on_cluster(Operation.DESCRIBE),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(DescribeQuorumResponse),
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

@@ -11,13 +11,9 @@ from bisect import bisect_left
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.long_responses import Build, Steps
-from broker.handlers.permissions import allowed_operations
-from broker.handlers.routes import typed_route
-from broker.handlers.services import ZERO_ID, Services
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.topic_names import is_topic_name
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
@@ -27,16 +23,15 @@ from broker.protocol._generated.describe_topic_partitions import (
     TopicRequest,
 )
 from broker.security.acls import Operation, Resource
+from broker.serving.api import Api
+from broker.serving.long_responses import Build, Steps
+from broker.serving.permissions import allowed_operations, in_handler
+from broker.serving.routes import returning
+from broker.serving.services import ZERO_ID, Services
 from broker.settings import int_setting
 
-KEY = 75
-VERSIONS = (0, 0)
 TOPICS_MAX = 2_000
 """Topics in one response."""
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeTopicPartitionsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> Build:
@@ -119,3 +114,14 @@ def _describe(services: Services, topic: TopicImage, page: tuple[PartitionImage,
 def on_error(body: DescribeTopicPartitionsRequest, code: int, message: str) -> DescribeTopicPartitionsResponse:
     topics = [DescribeTopicPartitionsResponseTopic(error_code=code, name=topic.name, topic_id=ZERO_ID) for topic in body.topics]
     return DescribeTopicPartitionsResponse(topics=topics, next_cursor=None)
+
+
+API = Api(
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    versions=(0, 0),
+    rights=in_handler("DESCRIBE on each topic; others are hidden"),
+    handler=returning(handle),
+    on_error=on_error,
+    first_page=first_page,
+)

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from broker.coordinator.transactions.state import DECIDED, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState
-
-KEY = 65
-VERSIONS = (0, 0)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeTransactionsRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.permissions import Access, Each, Need, Rule
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: DescribeTransactionsRequest) -> DescribeTransactionsResponse:
@@ -51,3 +49,21 @@ def on_error(body: DescribeTransactionsRequest, code: int, message: str) -> Desc
     return DescribeTransactionsResponse(
         transaction_states=[TransactionState(transactional_id=name, error_code=code) for name in body.transactional_ids]
     )
+
+
+def _transaction_topics(access: Access, body: Any, response: Any) -> None:
+    for one in response.transaction_states:
+        one.topics = [topic for topic in one.topics if access.rights.may(Operation.DESCRIBE, Resource.TOPIC, topic.topic)]
+
+
+API = Api(
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+    versions=(0, 0),
+    rights=Rule(
+        each=[Each("transactional_ids", "transaction_states", Need(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID))], show=_transaction_topics
+    ),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("transactional_ids",), ("transaction_states",), expanding=(("transactional_ids",), 1))],
+)

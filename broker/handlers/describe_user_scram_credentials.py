@@ -7,26 +7,22 @@ from functools import partial
 
 from broker.errors import ErrorCode
 from broker.handlers.alter_user_scram_credentials import MECHANISM_NAMES
-from broker.handlers.long_responses import Build, Steps, in_steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.describe_user_scram_credentials import (
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
+from broker.security.acls import Operation
 from broker.security.credentials import Credentials
-
-KEY = 50
-VERSIONS = (0, 0)
+from broker.serving.api import Api
+from broker.serving.long_responses import Build, Steps, in_steps
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 _NUMBERS = {name: number for number, name in MECHANISM_NAMES.items()}
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, DescribeUserScramCredentialsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: DescribeUserScramCredentialsRequest) -> Build:
@@ -56,3 +52,13 @@ def on_error(body: DescribeUserScramCredentialsRequest, code: int, message: str)
     names = dict.fromkeys([one.name for one in body.users or ()] or [""])
     results = [DescribeUserScramCredentialsResult(user=name, error_code=code, error_message=message or None) for name in names]
     return DescribeUserScramCredentialsResponse(error_message=None, results=results)
+
+
+API = Api(
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+    versions=(0, 0),
+    rights=on_cluster(Operation.DESCRIBE),
+    handler=returning(handle),
+    on_error=on_error,
+)

@@ -12,22 +12,22 @@ from contextlib import nullcontext
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.handlers.turns import STARTED_PER_TURN
 from broker.metadata.image import PartitionImage
 from broker.metadata.operations.controller import sleep
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
 )
+from broker.security.acls import Operation
+from broker.serving.api import Api, only_code
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from broker.serving.turns import STARTED_PER_TURN
 from wal.entry import META_TOPIC
-
-KEY = 43
-VERSIONS = (0, 2)
 
 REQUEST_BYTES_MAX = 64 * 1024
 """Size limit of a request: 16,000 partitions. The response has a text for each. To elect leaders of all partitions, clients send none."""
@@ -50,12 +50,6 @@ class _Outcome(NamedTuple):
 
 
 _UNKNOWN = _Outcome(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "There is no such partition.")
-
-
-def route(services: Services) -> Route:
-    made = typed_route(services, KEY, VERSIONS, ElectLeadersRequest, handle, on_error, error_body)
-    made.request_bytes_max = REQUEST_BYTES_MAX
-    return made
 
 
 async def handle(services: Services, request: Request, body: ElectLeadersRequest) -> ElectLeadersResponse:
@@ -93,10 +87,6 @@ def on_error(body: ElectLeadersRequest, code: int, message: str) -> ElectLeaders
         for topic in body.topic_partitions or ()
     ]
     return ElectLeadersResponse(error_code=code, replica_election_results=results)
-
-
-def error_body(version: int, code: int) -> bytes:
-    return ElectLeadersResponse(error_code=code).encode(version)
 
 
 def _asked(services: Services, body: ElectLeadersRequest) -> Iterable[tuple[str, int]]:
@@ -150,3 +140,15 @@ async def _transfer(services: Services, waiting: list[tuple[PartitionImage, Part
     for partition, result in waiting:
         result.error_code = ErrorCode.REQUEST_TIMED_OUT
         result.error_message = f"Broker {partition.replicas[0]} did not become leader within {timeout_ms} ms; the transfer may still succeed."
+
+
+API = Api(
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    versions=(0, 2),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(ElectLeadersResponse),
+    request_bytes_max=REQUEST_BYTES_MAX,
+)

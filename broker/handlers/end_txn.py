@@ -9,19 +9,16 @@ from __future__ import annotations
 from broker.coordinator.transactions.machine import Answer
 from broker.coordinator.transactions.state import VERSION_EPOCH_BUMP
 from broker.errors import ErrorCode
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.handlers.transactions import fenced_code
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api
+from broker.serving.permissions import Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from broker.serving.transactions import fenced_code
 
-KEY = 26
-VERSIONS = (0, 5)
 FIRST_VERSION_EPOCH_BUMP = 5
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, EndTxnRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: EndTxnRequest, reply: Reply) -> None:
@@ -44,3 +41,14 @@ def handle(services: Services, request: Request, body: EndTxnRequest, reply: Rep
 
 def on_error(body: EndTxnRequest, code: int, message: str) -> EndTxnResponse:
     return EndTxnResponse(error_code=code)
+
+
+API = Api(
+    EndTxnRequest,
+    EndTxnResponse,
+    versions=(0, 5),
+    rights=Rule([Need(Operation.WRITE, Resource.TRANSACTIONAL_ID, "transactional_id")]),
+    handler=replying(handle),
+    on_error=on_error,
+    steady=True,
+)

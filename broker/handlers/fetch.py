@@ -14,21 +14,21 @@ from functools import partial
 from typing import Any
 
 from broker.errors import ErrorCode
-from broker.handlers.fetch_session import FetchContext
-from broker.handlers.services import BYTES_FREE, Services
 from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.partition.api import CHUNKS_MAX, Partition, ReadResult
-from broker.protocol.api_keys import APIS
+from broker.protocol._generated.fetch import FetchableTopicResponse, FetchResponse, PartitionData
+from broker.protocol._generated.fetch import FetchRequest as FetchMessage
 from broker.protocol.errors import ProtocolError
 from broker.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, decode_fetch_request, encode_fetch_response
 from broker.protocol.produce import PARTITIONS_FREE, LeaderHint
 from broker.security.acls import Operation, Resource
+from broker.serving.api import ANY_SIZE, Api
+from broker.serving.fetch_session import FetchContext
+from broker.serving.permissions import in_handler
+from broker.serving.services import BYTES_FREE, Services
 from broker.settings import int_setting
-
-KEY = 1
-VERSIONS = (4, 18)
 
 SHORT_BYTES = 1024 * 1024
 """Size limit of a response while the memory budget is short."""
@@ -62,10 +62,6 @@ class _DeniedPartition:
 
 
 _DENIED_PARTITION: Any = _DeniedPartition()
-
-
-def route(services: Services) -> Route:
-    return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, FetchHandler(services).handle, error_body=error_body)
 
 
 def error_body(version: int, code: int) -> bytes | None:
@@ -512,3 +508,31 @@ def _pinned_bytes(result: ReadResult) -> int:
     head = first.obj if isinstance(first, memoryview) else first
     tail = last.obj if isinstance(last, memoryview) else last
     return max(memoryview(head).nbytes + (0 if tail is head else memoryview(tail).nbytes) - result.size, 0)
+
+
+def _injected(body: FetchMessage, code: int, version: int) -> FetchResponse:
+    """Since version 7 the error is in the top-level field, because an incremental request names only some partitions."""
+    if version >= 7:
+        return FetchResponse(error_code=code)
+    return FetchResponse(
+        responses=[
+            FetchableTopicResponse(
+                topic=topic.topic,
+                partitions=[PartitionData(partition_index=part.partition, error_code=code, high_watermark=-1) for part in topic.partitions],
+            )
+            for topic in body.topics
+        ]
+    )
+
+
+API = Api(
+    FetchMessage,
+    FetchResponse,
+    versions=(4, 18),
+    rights=in_handler("READ on each topic"),
+    handler=lambda services, api: FetchHandler(services).handle,
+    error_body=error_body,
+    steady=True,
+    injected=_injected,
+    urgent_bytes=ANY_SIZE,
+)

@@ -9,21 +9,23 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import Any
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.broker import Broker
-from broker.handlers.isolation import is_cut_off
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.operations.controller import sleep
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api, Split
+from broker.serving.broker import Broker
+from broker.serving.isolation import is_cut_off
+from broker.serving.permissions import Access, Each, Limited, Need, Rule
+from broker.serving.routes import returning
+from broker.serving.services import Services
 from wal.entry import GroupId
 
-KEY = 10
-VERSIONS = (0, 6)
 TOPICS = {0: GROUPS_TOPIC, 1: TRANSACTIONS_TOPIC}
 FIRST_VERSION_MANY_KEYS = 4
 CHARACTERS_PER_TURN = 50_000
@@ -55,10 +57,6 @@ class _Elections:
                 return
             await sleep(broker.clock, _POLL_MS)
         self._missed.pop(group, None)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, FindCoordinatorRequest, partial(handle, _Elections()), on_error)
 
 
 async def handle(elections: _Elections, services: Services, request: Request, body: FindCoordinatorRequest) -> FindCoordinatorResponse:
@@ -119,3 +117,22 @@ def on_error(body: FindCoordinatorRequest, code: int, message: str) -> FindCoord
     answer = _single(_missing(body.key, code, message))
     answer.coordinators = [_missing(key, code, message) for key in body.coordinator_keys]
     return answer
+
+
+def _coordinators(access: Access, body: Any) -> Limited:
+    resource = Resource.TRANSACTIONAL_ID if body.key_type == 1 else Resource.GROUP
+    if access.version < 4:
+        access.need(Operation.DESCRIBE, resource, body.key)
+        return body, None
+    return Each("coordinator_keys", "coordinators", Need(Operation.DESCRIBE, resource)).limit(access, body)
+
+
+API = Api(
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    versions=(0, 6),
+    rights=Rule(limit=_coordinators, text="DESCRIBE on each group or transactional id"),
+    handler=lambda services, api: returning(partial(handle, _Elections()))(services, api),
+    on_error=on_error,
+    splits=[Split(("coordinator_keys",), ("coordinators",), since=4)],
+)

@@ -7,18 +7,13 @@ during that time.
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
-
-KEY = 12
-VERSIONS = (0, 4)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, HeartbeatRequest, handle, on_error, pipelined=True)
+from broker.serving.api import Api
+from broker.serving.groups import coordinator
+from broker.serving.permissions import GROUP_MEMBER
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: HeartbeatRequest, reply: Reply) -> None:
@@ -38,3 +33,16 @@ def on_error(body: HeartbeatRequest, code: int, message: str) -> HeartbeatRespon
 
 def _code(code: int) -> int:
     return ErrorCode.NONE if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code
+
+
+API = Api(
+    HeartbeatRequest,
+    HeartbeatResponse,
+    versions=(0, 4),
+    rights=GROUP_MEMBER,
+    handler=replying(handle),
+    on_error=on_error,
+    steady=True,
+    pipelined=True,
+    injected=lambda body, code, version: HeartbeatResponse(error_code=code),
+)

@@ -6,22 +6,21 @@ with its default.
 
 from __future__ import annotations
 
-from broker.handlers.altering import Alteration, alter
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from typing import Any
+
+from broker.network.request import Request
 from broker.protocol._generated.incremental_alter_configs import (
     AlterConfigsResourceResponse,
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
-
-KEY = 44
-VERSIONS = (0, 1)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, IncrementalAlterConfigsRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.altering import Alteration, alter
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_settings
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from broker.settings.broker import ACL_SETTINGS
 
 
 async def handle(services: Services, request: Request, body: IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse:
@@ -51,3 +50,18 @@ def on_error(body: IncrementalAlterConfigsRequest, code: int, message: str) -> I
             for resource in body.resources
         ]
     )
+
+
+def _changes_acl_settings(element: Any) -> bool:
+    return element.resource_type == 4 and any(config.name in ACL_SETTINGS for config in element.configs)
+
+
+API = Api(
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+    versions=(0, 1),
+    rights=on_settings(Operation.ALTER_CONFIGS, "responses", _changes_acl_settings, "; for `super.users` and the like, also ALTER"),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(("resources",), ("responses",))],
+)

@@ -8,23 +8,21 @@ open transaction.
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from broker.coordinator.transactions.machine import Answer
 from broker.coordinator.transactions.state import NO_EPOCH, NO_PRODUCER_ID
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.handlers.transactions import fenced_code
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from broker.security.acls import Operation, Resource
+from broker.serving.api import Api
+from broker.serving.permissions import Access, Limited, Rule
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from broker.serving.transactions import fenced_code
 
-KEY = 22
-VERSIONS = (0, 5)
 FIRST_VERSION_FENCED = 4
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, InitProducerIdRequest, handle, on_error, error_body)
 
 
 async def handle(services: Services, request: Request, body: InitProducerIdRequest) -> InitProducerIdResponse:
@@ -53,3 +51,23 @@ def error_body(version: int, code: int) -> bytes:
 
 def _failed(code: int) -> InitProducerIdResponse:
     return InitProducerIdResponse(error_code=code, producer_id=NO_PRODUCER_ID, producer_epoch=NO_EPOCH)
+
+
+def _producer(access: Access, body: Any) -> Limited:
+    """A producer without transactions needs the right to write to any topic (KIP-679)."""
+    if body.transactional_id is not None:
+        access.need(Operation.WRITE, Resource.TRANSACTIONAL_ID, body.transactional_id)
+    elif not access.rights.may_somewhere(Operation.WRITE, Resource.TOPIC):
+        access.need(Operation.IDEMPOTENT_WRITE, Resource.CLUSTER)
+    return body, None
+
+
+API = Api(
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    versions=(0, 5),
+    rights=Rule(limit=_producer, text="WRITE on the transactional id; without one, IDEMPOTENT_WRITE on the cluster or WRITE on any topic"),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=error_body,
+)

@@ -8,22 +8,18 @@ from __future__ import annotations
 
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Protocol
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import client_host, coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
+from broker.serving.api import WHOLE_BYTES, Api
+from broker.serving.groups import client_host, coordinator
+from broker.serving.permissions import GROUP_MEMBER
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 11
-VERSIONS = (0, 9)
 PROTOCOLS_MAX = 100
 FIRST_VERSION_MEMBER_ID_REQUIRED = 4
 FIRST_VERSION_NULL_PROTOCOL = 7
 FIRST_VERSION_SKIP_ASSIGNMENT = 9
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, JoinGroupRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: JoinGroupRequest, reply: Reply) -> None:
@@ -61,3 +57,8 @@ def _encode(version: int, result: JoinResult) -> JoinGroupResponse:
 
 def on_error(body: JoinGroupRequest, code: int, message: str) -> JoinGroupResponse:
     return JoinGroupResponse(error_code=code, generation_id=-1, protocol_type=None, protocol_name="", leader="", member_id=body.member_id)
+
+
+API = Api(
+    JoinGroupRequest, JoinGroupResponse, versions=(0, 9), rights=GROUP_MEMBER, handler=replying(handle), on_error=on_error, urgent_bytes=WHOLE_BYTES
+)

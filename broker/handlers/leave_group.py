@@ -8,19 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from broker.errors import ErrorCode
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
+from broker.serving.api import Api
+from broker.serving.groups import coordinator
+from broker.serving.permissions import GROUP_MEMBER
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 13
-VERSIONS = (0, 5)
 FIRST_VERSION_MANY_MEMBERS = 3
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, LeaveGroupRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: LeaveGroupRequest, reply: Reply) -> None:
@@ -42,3 +38,6 @@ def handle(services: Services, request: Request, body: LeaveGroupRequest, reply:
 
 def on_error(body: LeaveGroupRequest, code: int, message: str) -> LeaveGroupResponse:
     return LeaveGroupResponse(error_code=code)
+
+
+API = Api(LeaveGroupRequest, LeaveGroupResponse, versions=(0, 5), rights=GROUP_MEMBER, handler=replying(handle), on_error=on_error)

@@ -8,22 +8,18 @@ from __future__ import annotations
 from functools import partial
 
 from broker.errors import ErrorCode
-from broker.handlers.altering import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
-from broker.handlers.long_responses import Build, Steps, in_steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.list_config_resources import ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse
+from broker.security.acls import Operation
+from broker.serving.altering import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
+from broker.serving.api import Api, only_code
+from broker.serving.long_responses import Build, Steps, in_steps
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 from wal.entry import META_TOPIC
 
-KEY = 74
-VERSIONS = (0, 1)
-
 _TYPES = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, ListConfigResourcesRequest, handle, on_error, error_body)
 
 
 def handle(services: Services, request: Request, body: ListConfigResourcesRequest) -> Build:
@@ -50,5 +46,12 @@ def on_error(body: ListConfigResourcesRequest, code: int, message: str) -> ListC
     return ListConfigResourcesResponse(error_code=code)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return ListConfigResourcesResponse(error_code=code).encode(version)
+API = Api(
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+    versions=(0, 1),
+    rights=on_cluster(Operation.DESCRIBE_CONFIGS),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(ListConfigResourcesResponse),
+)

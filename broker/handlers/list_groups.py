@@ -8,20 +8,16 @@ from __future__ import annotations
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.long_responses import Build, Steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from broker.security.acls import Operation, Resource
+from broker.serving.api import Api
+from broker.serving.long_responses import Build, Steps
+from broker.serving.permissions import in_handler
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
-KEY = 16
-VERSIONS = (0, 5)
 CLASSIC = "classic"
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, ListGroupsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: ListGroupsRequest) -> Build:
@@ -53,3 +49,13 @@ def _build(services: Services, request: Request, body: ListGroupsRequest) -> Ste
 
 def on_error(body: ListGroupsRequest, code: int, message: str) -> ListGroupsResponse:
     return ListGroupsResponse(error_code=code)
+
+
+API = Api(
+    ListGroupsRequest,
+    ListGroupsResponse,
+    versions=(0, 5),
+    rights=in_handler("DESCRIBE on the cluster or each group; others are hidden"),
+    handler=returning(handle),
+    on_error=on_error,
+)

@@ -11,9 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.partition.api import Partition
 from broker.protocol._generated.list_offsets import (
     ListOffsetsPartitionResponse,
@@ -21,9 +19,11 @@ from broker.protocol._generated.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-
-KEY = 2
-VERSIONS = (1, 11)
+from broker.security.acls import Operation
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
@@ -38,10 +38,6 @@ def _lowest_timestamp(version: int) -> int:
     if version >= 11:
         return EARLIEST_PENDING_UPLOAD
     return {7: -3, 8: -4, 9: LATEST_TIERED, 10: LATEST_TIERED}.get(version, -2)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, ListOffsetsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: ListOffsetsRequest, reply: Reply) -> None:
@@ -117,3 +113,14 @@ class _Lookups:
             self.start()
         except Exception as unexpected:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(unexpected)
+
+
+API = Api(
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    versions=(1, 11),
+    rights=Rule(each=each_topic(Operation.DESCRIBE)),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[Split(PARTITIONS, PARTITIONS, elements=100)],
+)

@@ -9,24 +9,20 @@ from collections.abc import Iterable
 from functools import partial
 
 from broker.errors import ErrorCode
-from broker.handlers.long_responses import Build, Steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.metadata.image import PartitionImage, TopicImage
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment,
     OngoingTopicReassignment,
 )
-
-KEY = 46
-VERSIONS = (0, 0)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, ListPartitionReassignmentsRequest, handle, on_error, error_body)
+from broker.security.acls import Operation
+from broker.serving.api import Api, only_code
+from broker.serving.long_responses import Build, Steps
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: ListPartitionReassignmentsRequest) -> Build:
@@ -68,5 +64,12 @@ def on_error(body: ListPartitionReassignmentsRequest, code: int, message: str) -
     return ListPartitionReassignmentsResponse(error_code=code, error_message=message or ErrorCode(code).name)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return ListPartitionReassignmentsResponse(error_code=code).encode(version)
+API = Api(
+    ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+    versions=(0, 0),
+    rights=on_cluster(Operation.DESCRIBE),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(ListPartitionReassignmentsResponse),
+)

@@ -12,16 +12,15 @@ from functools import partial
 from broker.coordinator.transactions.state import IDLE, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.long_responses import Build, Steps
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
 from broker.memory import text_bytes
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse, TransactionState
 from broker.security.acls import Operation, Resource
-
-KEY = 66
-VERSIONS = (0, 2)
+from broker.serving.api import Api
+from broker.serving.long_responses import Build, Steps
+from broker.serving.permissions import in_handler
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 MATCH_ELEMENTS = 12
 """Matching an id takes as long as so many elements of a response."""
@@ -32,10 +31,6 @@ PROGRAM_BYTES_MAX = 1 << 20
 """Memory limit of a compiled expression. A larger one is refused as invalid."""
 
 _BY_TEXT = {state.text: state for state in State}
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, ListTransactionsRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: ListTransactionsRequest) -> Build:
@@ -93,3 +88,13 @@ def _matcher(expression: str) -> tuple[Callable[[str], object], int]:
 
 def on_error(body: ListTransactionsRequest, code: int, message: str) -> ListTransactionsResponse:
     return ListTransactionsResponse(error_code=code)
+
+
+API = Api(
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+    versions=(0, 2),
+    rights=in_handler("DESCRIBE on each transactional id; others are hidden"),
+    handler=returning(handle),
+    on_error=on_error,
+)

@@ -13,23 +13,20 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.isolation import close_if_cut_off
-from broker.handlers.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
-from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
-from broker.handlers.permissions import allowed_operations, cluster_operations
-from broker.handlers.services import ZERO_ID, Services
-from broker.handlers.turns import wait_if_full
 from broker.metadata.image import TopicImage
 from broker.metadata.topic_names import is_topic_name
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker
-from broker.protocol.api_keys import APIS
 from broker.protocol.metadata import NO_OPERATIONS, TopicsWriter
 from broker.security.acls import Operation, Resource, Rights
+from broker.serving.api import Api, Split
+from broker.serving.isolation import close_if_cut_off
+from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
+from broker.serving.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
+from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
+from broker.serving.services import ZERO_ID, Services
+from broker.serving.turns import wait_if_full
 from wal.entry import META_TOPIC, GroupId
-
-KEY = 3
-VERSIONS = (0, 13)
 
 AUTO_CREATE_TIMEOUT_MS = 5_000
 AUTO_CREATE_TOPICS_MAX = 100
@@ -38,10 +35,6 @@ CACHE_REQUEST_BYTES_MAX = 4096
 CACHE_BYTES_MAX = 16 * 1024 * 1024
 
 CacheKey = tuple[int, str, int, Rights | None, bytes]
-
-
-def route(services: Services) -> Route:
-    return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, MetadataHandler(services).handle)
 
 
 class _Refused(NamedTuple):
@@ -276,3 +269,13 @@ def _distinct(asked: Sequence[MetadataRequestTopic]) -> list[MetadataRequestTopi
     for one in asked:
         seen.setdefault((one.name, ZERO_ID if one.name is not None else one.topic_id), one)
     return list(seen.values())
+
+
+API = Api(
+    MetadataRequest,
+    MetadataResponse,
+    versions=(0, 13),
+    rights=in_handler("DESCRIBE on each topic, others are hidden; to create one, CREATE on it or on the cluster"),
+    handler=lambda services, api: MetadataHandler(services).handle,
+    splits=[Split(("topics",), ("topics",))],
+)

@@ -9,28 +9,25 @@ from __future__ import annotations
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator, name_and_id
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
+from broker.security.acls import Operation, Resource
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.groups import coordinator, name_and_id
+from broker.serving.permissions import Need, Rule, each_topic
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 8
-VERSIONS = (2, 10)
 FIRST_VERSION_TOPIC_ID = 10
 LAST_VERSION_RETENTION = 4
 INT64_MAX = 2**63 - 1
 
 _CODES = {ErrorCode.MESSAGE_TOO_LARGE: ErrorCode.INVALID_COMMIT_OFFSET_SIZE}
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, OffsetCommitRequest, handle, on_error, pipelined=True)
 
 
 def handle(services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
@@ -87,3 +84,16 @@ def on_error(body: OffsetCommitRequest, code: int, message: str) -> OffsetCommit
             for topic in body.topics
         ]
     )
+
+
+API = Api(
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    versions=(2, 10),
+    rights=Rule([Need(Operation.READ, Resource.GROUP, "group_id")], each=each_topic(Operation.READ)),
+    handler=replying(handle),
+    on_error=on_error,
+    steady=True,
+    pipelined=True,
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

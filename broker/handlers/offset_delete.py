@@ -4,23 +4,19 @@ from __future__ import annotations
 
 from broker.coordinator.groups.offsets import TopicPartition
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-
-KEY = 47
-VERSIONS = (0, 0)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, OffsetDeleteRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.permissions import Need, Rule, each_topic
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: OffsetDeleteRequest, reply: Reply) -> None:
@@ -59,3 +55,14 @@ def on_error(body: OffsetDeleteRequest, code: int, message: str) -> OffsetDelete
         for topic in body.topics
     ]
     return OffsetDeleteResponse(error_code=code, topics=topics)
+
+
+API = Api(
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    versions=(0, 0),
+    rights=Rule([Need(Operation.DELETE, Resource.GROUP, "group_id")], each=each_topic(Operation.READ)),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

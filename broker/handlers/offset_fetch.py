@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import FetchedOffset
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator, name_and_id
-from broker.handlers.long_responses import ELEMENTS_PER_STEP, Steps, in_steps
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import ZERO_ID, Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
@@ -28,15 +25,16 @@ from broker.protocol._generated.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
+from broker.security.acls import Operation, Resource
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.groups import coordinator, name_and_id
+from broker.serving.long_responses import ELEMENTS_PER_STEP, Steps, in_steps
+from broker.serving.permissions import Access, Each, Limited, Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import ZERO_ID, Services
 
-KEY = 9
-VERSIONS = (1, 10)
 FIRST_VERSION_MANY_GROUPS = 8
 FIRST_VERSION_TOPIC_ID = 10
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, OffsetFetchRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: OffsetFetchRequest, reply: Reply) -> None:
@@ -133,3 +131,44 @@ def on_error(body: OffsetFetchRequest, code: int, message: str) -> OffsetFetchRe
     ]
     groups = [OffsetFetchResponseGroup(group_id=group.group_id, error_code=code) for group in body.groups]
     return OffsetFetchResponse(error_code=code, topics=topics, groups=groups)
+
+
+def _offset_groups(access: Access, body: Any) -> Limited:
+    if access.version < 8:
+        access.need(Operation.DESCRIBE, Resource.GROUP, body.group_id)
+        return body, None
+    return Each("groups", "groups", Need(Operation.DESCRIBE, Resource.GROUP, "group_id")).limit(access, body)
+
+
+def _offsets(access: Access, body: Any, response: Any) -> None:
+    """Refused topics that the client has named get an error. Others, found because it has asked for all, are left out."""
+    many = access.version >= 8
+    key = "topic_id" if access.version >= 10 else "name"
+    named = {(group.group_id, getattr(topic, key)) for group in body.groups for topic in group.topics or ()}
+    for group in response.groups if many else [response]:
+        shown = []
+        for topic in group.topics:
+            name = access.name_of(topic, "name")
+            if name is not None and not access.rights.may(Operation.DESCRIBE, Resource.TOPIC, name):
+                if (group.group_id, getattr(topic, key)) not in named if many else body.topics is None:
+                    continue
+                error = access.authorizer.refuse(access.rights, Operation.DESCRIBE, Resource.TOPIC, name)
+                for partition in topic.partitions:
+                    partition.committed_offset, partition.committed_leader_epoch, partition.metadata = -1, -1, ""
+                    partition.error_code = error.code
+            shown.append(topic)
+        group.topics = shown
+
+
+API = Api(
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    versions=(1, 10),
+    rights=Rule(limit=_offset_groups, show=_offsets, text="DESCRIBE on each group; DESCRIBE on each topic"),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[
+        Split(("groups", "topics", "partition_indexes"), ("groups", "topics", "partitions"), expanding=(("groups",), 1), since=8),
+        Split(("topics", "partition_indexes"), PARTITIONS),
+    ],
+)

@@ -5,9 +5,7 @@ v2 current leader epoch, for fencing · v3 replica id · v4 flexible.
 
 from __future__ import annotations
 
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
@@ -15,13 +13,11 @@ from broker.protocol._generated.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
-
-KEY = 23
-VERSIONS = (2, 4)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, OffsetForLeaderEpochRequest, handle, on_error)
+from broker.security.acls import Operation, Resource
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Need, Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse:
@@ -52,3 +48,14 @@ def on_error(body: OffsetForLeaderEpochRequest, code: int, message: str) -> Offs
             for topic in body.topics
         ]
     )
+
+
+API = Api(
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    versions=(2, 4),
+    rights=Rule(any_of=[Need(Operation.CLUSTER_ACTION, Resource.CLUSTER)], each=each_topic(Operation.DESCRIBE, field="topic")),
+    handler=returning(handle),
+    on_error=on_error,
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

@@ -16,20 +16,20 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.services import Services
 from broker.io.timer_wheel import Slot
 from broker.metadata.builder import INTERNAL_TOPICS
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.partition.api import AppendResult, Partition
-from broker.protocol.api_keys import APIS
+from broker.protocol._generated.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
+from broker.protocol._generated.produce import ProduceRequest as ProduceMessage
 from broker.protocol.errors import ProtocolError
 from broker.protocol.produce import LeaderHint, ProducedPartition, ProduceRequest, TopicKey, decode_produce_request, encode_produce_response
 from broker.records.batch import has_transactional
 from broker.security.acls import Operation, Resource
+from broker.serving.api import ANY_SIZE, Api
+from broker.serving.permissions import in_handler
+from broker.serving.services import Services
 
-KEY = 0
-VERSIONS = (3, 13)
-ADVERTISED = (0, 13)
 FIRST_VERSION_ABORTABLE = 11
 FIRST_VERSION_ADDS = 12  # adds the partition to the transaction if it is not part of it yet (KIP-890 part 2)
 
@@ -42,10 +42,6 @@ _ATTRIBUTES_LOW_BYTE = 22  # position in a record batch, magic 2; the three lowe
 _ZSTD = 4
 _TIMED_OUT = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="The outcome is unknown: the records may still be committed.")
 _NO_PARTITION = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-
-
-def route(services: Services) -> Route:
-    return Route(KEY, APIS[KEY].name, VERSIONS, APIS[KEY].first_flexible_version, ProduceHandler(services).handle, ADVERTISED, pipelined=True)
 
 
 Done = Callable[[AppendResult], None]
@@ -284,3 +280,34 @@ class _Pending:
                 leaders.add(leader.leader_id)
         message = result.message or None if version >= 8 else None
         return ProducedPartition(index, error, -1, -1, result.log_start_offset, message, leader, result.problems if version >= 8 else ())
+
+
+def on_error(body: ProduceMessage, code: int, message: str) -> ProduceResponse:
+    return ProduceResponse(
+        responses=[
+            TopicProduceResponse(
+                name=topic.name,
+                topic_id=topic.topic_id,
+                partition_responses=[
+                    PartitionProduceResponse(index=part.index, error_code=code, base_offset=-1, error_message=message)
+                    for part in topic.partition_data
+                ],
+            )
+            for topic in body.topic_data
+        ]
+    )
+
+
+API = Api(
+    ProduceMessage,
+    ProduceResponse,
+    versions=(3, 13),
+    rights=in_handler("WRITE on each topic; WRITE on the transactional id"),
+    handler=lambda services, api: ProduceHandler(services).handle,
+    on_error=on_error,
+    steady=True,
+    pipelined=True,
+    advertised=(0, 13),
+    urgent_bytes=ANY_SIZE,
+    request_bytes_max=ANY_SIZE,  # limited by the connection: most of it is records, which are not decoded
+)

@@ -1,21 +1,16 @@
 """SaslAuthenticate (key 36), versions 0-2: log in with PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, in one or two steps.
 
-v1 lifetime of the session (KIP-368) · v2 flexible. `broker.handlers.authentication` does the work.
+v1 lifetime of the session (KIP-368) · v2 flexible. `broker.serving.authentication` does the work.
 """
 
 from __future__ import annotations
 
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-
-KEY = 36
-VERSIONS = (0, 2)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, SaslAuthenticateRequest, handle, on_error)
+from broker.serving.api import ANY_SIZE, Api
+from broker.serving.permissions import OPEN
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 async def handle(services: Services, request: Request, body: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
@@ -24,3 +19,14 @@ async def handle(services: Services, request: Request, body: SaslAuthenticateReq
 
 def on_error(body: SaslAuthenticateRequest, code: int, message: str) -> SaslAuthenticateResponse:
     return SaslAuthenticateResponse(error_code=code, error_message=message or None)
+
+
+API = Api(
+    SaslAuthenticateRequest,
+    SaslAuthenticateResponse,
+    versions=(0, 2),
+    rights=OPEN,
+    handler=returning(handle),
+    on_error=on_error,
+    urgent_bytes=ANY_SIZE,
+)

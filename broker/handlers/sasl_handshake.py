@@ -5,17 +5,12 @@ v0 the login follows without headers · v1 it follows in SaslAuthenticate reques
 
 from __future__ import annotations
 
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-
-KEY = 17
-VERSIONS = (0, 1)
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, SaslHandshakeRequest, handle, on_error)
+from broker.serving.api import ANY_SIZE, Api
+from broker.serving.permissions import OPEN
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: SaslHandshakeRequest) -> SaslHandshakeResponse:
@@ -24,3 +19,8 @@ def handle(services: Services, request: Request, body: SaslHandshakeRequest) -> 
 
 def on_error(body: SaslHandshakeRequest, code: int, message: str) -> SaslHandshakeResponse:
     return SaslHandshakeResponse(error_code=code)
+
+
+API = Api(
+    SaslHandshakeRequest, SaslHandshakeResponse, versions=(0, 1), rights=OPEN, handler=returning(handle), on_error=on_error, urgent_bytes=ANY_SIZE
+)

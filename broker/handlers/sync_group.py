@@ -9,18 +9,16 @@ from __future__ import annotations
 from broker.coordinator.groups.members import SyncResult
 from broker.coordinator.groups.rebalance import SyncRequest
 from broker.errors import ErrorCode
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.sync_group import SyncGroupRequest, SyncGroupResponse
+from broker.serving.api import WHOLE_BYTES, Api
+from broker.serving.groups import coordinator
+from broker.serving.permissions import GROUP_MEMBER
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 14
-VERSIONS = (0, 5)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, SyncGroupRequest, handle, on_error)
+REQUEST_BYTES_MAX = 8 * 1024 * 1024
+"""A request contains the assignments of all members of a group."""
 
 
 def handle(services: Services, request: Request, body: SyncGroupRequest, reply: Reply) -> None:
@@ -43,3 +41,16 @@ def on_error(body: SyncGroupRequest, code: int, message: str) -> SyncGroupRespon
 
 def _code(code: int) -> int:
     return ErrorCode.REBALANCE_IN_PROGRESS if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code
+
+
+API = Api(
+    SyncGroupRequest,
+    SyncGroupResponse,
+    versions=(0, 5),
+    rights=GROUP_MEMBER,
+    handler=replying(handle),
+    on_error=on_error,
+    injected=lambda body, code, version: on_error(body, code, "").replaced("error_code", code),
+    urgent_bytes=WHOLE_BYTES,
+    request_bytes_max=REQUEST_BYTES_MAX,
+)

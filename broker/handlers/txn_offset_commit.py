@@ -10,19 +10,20 @@ from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.groups import coordinator
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
+from broker.security.acls import Operation, Resource
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.permissions import Need, Rule, each_topic
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
-KEY = 28
-VERSIONS = (0, 5)
 FIRST_VERSION_ABORTABLE = 4
 FIRST_VERSION_ADDS = 5
 
@@ -37,10 +38,6 @@ _WAIT = frozenset(
         ErrorCode.CONCURRENT_TRANSACTIONS,
     }
 )
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, TxnOffsetCommitRequest, handle, on_error)
 
 
 def handle(services: Services, request: Request, body: TxnOffsetCommitRequest, reply: Reply) -> None:
@@ -111,3 +108,18 @@ def _answer(body: TxnOffsetCommitRequest, errors: dict[TopicPartition, ErrorCode
 
 def on_error(body: TxnOffsetCommitRequest, code: int, message: str) -> TxnOffsetCommitResponse:
     return _answer(body, {(topic.name, partition.partition_index): ErrorCode(code) for topic in body.topics for partition in topic.partitions})
+
+
+API = Api(
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitResponse,
+    versions=(0, 5),
+    rights=Rule(
+        [Need(Operation.WRITE, Resource.TRANSACTIONAL_ID, "transactional_id"), Need(Operation.READ, Resource.GROUP, "group_id")],
+        each=each_topic(Operation.READ),
+    ),
+    handler=replying(handle),
+    on_error=on_error,
+    steady=True,
+    splits=[Split(PARTITIONS, PARTITIONS)],
+)

@@ -6,19 +6,15 @@ Any broker accepts the request and forwards it to the controller. A running brok
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import typed_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.protocol._generated.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
-
-KEY = 64
-VERSIONS = (0, 0)
+from broker.security.acls import Operation
+from broker.serving.api import Api, only_code
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
 
 TIMEOUT_MS = 30_000
-
-
-def route(services: Services) -> Route:
-    return typed_route(services, KEY, VERSIONS, UnregisterBrokerRequest, handle, on_error, error_body)
 
 
 async def handle(services: Services, request: Request, body: UnregisterBrokerRequest) -> UnregisterBrokerResponse:
@@ -30,5 +26,12 @@ def on_error(body: UnregisterBrokerRequest, code: int, message: str) -> Unregist
     return UnregisterBrokerResponse(error_code=code, error_message=message or ErrorCode(code).name)
 
 
-def error_body(version: int, code: int) -> bytes:
-    return UnregisterBrokerResponse(error_code=code).encode(version)
+API = Api(
+    UnregisterBrokerRequest,
+    UnregisterBrokerResponse,
+    versions=(0, 0),
+    rights=on_cluster(Operation.ALTER),
+    handler=returning(handle),
+    on_error=on_error,
+    error_body=only_code(UnregisterBrokerResponse),
+)

@@ -8,9 +8,7 @@ The marker is fenced like those of coordinators, which do not use this API.
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.routes import Reply, callback_route
-from broker.handlers.services import Services
-from broker.network.request import Request, Route
+from broker.network.request import Request
 from broker.partition.api import AppendResult
 from broker.protocol._generated.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
@@ -20,13 +18,11 @@ from broker.protocol._generated.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 from broker.records.control import Marker
-
-KEY = 27
-VERSIONS = (1, 2)
-
-
-def route(services: Services) -> Route:
-    return callback_route(services, KEY, VERSIONS, WriteTxnMarkersRequest, handle, on_error)
+from broker.security.acls import Operation
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
 
 
 def handle(services: Services, request: Request, body: WriteTxnMarkersRequest, reply: Reply) -> None:
@@ -69,3 +65,14 @@ def on_error(body: WriteTxnMarkersRequest, code: int, message: str) -> WriteTxnM
             for marker in body.markers
         ]
     )
+
+
+API = Api(
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+    versions=(1, 2),
+    rights=on_cluster(Operation.ALTER, Operation.CLUSTER_ACTION),
+    handler=replying(handle),
+    on_error=on_error,
+    splits=[Split(("markers", "topics", "partition_indexes"), ("markers", "topics", "partitions"))],
+)

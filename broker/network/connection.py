@@ -24,7 +24,7 @@ from broker.network.deadlines import Deadlines, is_abandoned
 from broker.network.limits import OTHER_FRAME_BYTES_MAX, SMALL_RESPONSE_BYTES, ConnectionLimits, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
-from broker.network.request import STEADY_KEYS, Request
+from broker.network.request import Request
 from broker.network.stats import NetworkStats
 from broker.network.turns import AROUND_NS, TURN_SHARE_NS, Share, Turns
 from broker.security.acls import Rights
@@ -47,6 +47,7 @@ class Listener(Protocol):
     limits: ConnectionLimits
     stats: NetworkStats
     pressure: Pressure
+    steady_keys: set[int]
     steady_turns: Turns
     administrative_turns: Turns
     budget: MemoryBudget
@@ -86,7 +87,7 @@ class Connection(asyncio.BufferedProtocol):
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
     - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
-    - `dispatch`: handles complete frames; before a login, only its own. `session`: the login. `rights`: see `broker.handlers.authorization`.
+    - `dispatch`: handles complete frames; before a login, only its own. `session`: the login. `rights`: see `broker.serving.authorization`.
     """
 
     __slots__ = (
@@ -425,7 +426,7 @@ class Connection(asyncio.BufferedProtocol):
             self._end_turn(self.steady)  # the next request may be a steady one
 
     def _wait_if_full(self, frame: Buffer) -> None:
-        share = self.steady if frame[1] in STEADY_KEYS else self.administrative
+        share = self.steady if frame[1] in self._listener.steady_keys else self.administrative
         if share.turns.full:
             self._end_turn(share)
 

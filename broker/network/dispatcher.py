@@ -21,7 +21,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes, waiting_request_bytes
 from broker.network import blocked_by
 from broker.network.connection import Connection
-from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY, Request, Route
+from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY, Handler, Request, Route
 from broker.network.stats import NetworkStats
 from broker.network.steps import measured
 from broker.protocol.errors import ProtocolError
@@ -40,9 +40,12 @@ TASK_BYTES = 8 * 1024
 
 
 class Dispatcher:
-    """One per node. Use: `register` all routes, then pass `dispatch` to the listener."""
+    """One per node. Use: `register` all routes, then pass it to the listeners.
 
-    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "warn")
+    `intercept`: if set, it gets every request in place of the route's handler. For injected faults.
+    """
+
+    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "intercept", "steady_keys", "warn")
 
     def __init__(self, stats: NetworkStats, now_ns: Callable[[], int] = time.perf_counter_ns) -> None:
         self._stats = stats
@@ -51,6 +54,8 @@ class Dispatcher:
         self._tasks: dict[asyncio.Task[None], Request] = {}
         self._started_bytes = 0  # since abandoned tasks were last counted
         self._unknown = Route(-1, "unknown", (0, -1), NEVER_FLEXIBLE, lambda request: None, advertised=(0, -1), flexible_response_from=NEVER_FLEXIBLE)
+        self.steady_keys: set[int] = set()
+        self.intercept: Handler | None = None
         self.warn: Callable[[str], None] = log.warning
 
     def register(self, routes: Iterable[Route]) -> None:
@@ -61,6 +66,8 @@ class Dispatcher:
             route.stats = self._stats.api(route.key, route.name)
             route.now_ns = self._now_ns
             route.fail = self.fail
+            if not route.administrative:
+                self.steady_keys.add(route.key)
 
     @property
     def stats(self) -> NetworkStats:
@@ -95,7 +102,7 @@ class Dispatcher:
         try:
             if request.size > route.request_bytes_max:
                 raise ProtocolError(f"the request has {request.size} bytes, at most {route.request_bytes_max} are allowed; send smaller requests")
-            coroutine = route.handle(request)
+            coroutine = route.handle(request) if self.intercept is None else self.intercept(request)
             if coroutine is not None:
                 self.start(request, coroutine)
         except Exception as error:  # noqa: BLE001 - every error becomes a response

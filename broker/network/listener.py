@@ -12,6 +12,7 @@ from typing import Any
 from broker.config import TlsConfig
 from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.network.connection import Connection
+from broker.network.dispatcher import Dispatcher
 from broker.network.limits import ConnectionLimits
 from broker.network.memory_limiter import MemoryLimiter
 from broker.network.pressure import Pressure
@@ -70,12 +71,13 @@ class KafkaListener:
         "pressure",
         "receive_view",
         "stats",
+        "steady_keys",
         "steady_turns",
     )
 
     def __init__(
         self,
-        dispatch: Callable[[Connection, Buffer], None],
+        dispatcher: Dispatcher,
         clock: Clock,
         stats: NetworkStats,
         pressure: Pressure | None = None,
@@ -83,7 +85,8 @@ class KafkaListener:
         max_connections: int = 2**31 - 1,
         budget: MemoryBudget | None = None,
     ) -> None:
-        self.dispatch = dispatch
+        self.dispatch: Callable[[Connection, Buffer], None] = dispatcher.dispatch
+        self.steady_keys = dispatcher.steady_keys
         self._clock = clock
         self.stats = stats
         self.pressure = pressure if pressure is not None else Pressure()

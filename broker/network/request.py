@@ -26,12 +26,10 @@ NEVER_FLEXIBLE = 1 << 15
 REQUEST_BYTES_MAX = 512 * 1024
 """Default size limit of a request, which is decoded in one turn of the loop. Enough for a Fetch of 15,000 partitions."""
 PRODUCE_KEY = 0
-STEADY_KEYS = frozenset((PRODUCE_KEY, 1, 8, 12, 24, 25, 26, 28))
-"""Requests that ordinary clients send all the time: Produce, Fetch, OffsetCommit, Heartbeat, those of a transaction. Others are administrative."""
 API_VERSIONS_KEY = 18
 
-_PREFIX = struct.Struct(">ii")
-_PREFIX_FLEXIBLE = struct.Struct(">iib")
+_HEAD = struct.Struct(">ii")
+_HEAD_FLEXIBLE = struct.Struct(">iib")
 
 Handler = Callable[["Request"], "Coroutine[Any, Any, None] | None"]
 ErrorBody = Callable[[int, int], "bytes | None"]
@@ -49,7 +47,7 @@ class ClientConnection(Protocol):
     administrative: Share
     session: Session | None
     rights: Rights | None
-    """Those that were found last; only `broker.handlers.authorization` reads them."""
+    """Those that were found last; only `broker.serving.authorization` reads them."""
     dispatch: Callable[[Any, Buffer], None]
     frame_limit_bytes: int
 
@@ -73,20 +71,14 @@ def _unregistered(request: Request, error: Exception) -> None:
     raise error
 
 
-def _no_error_body(version: int, code: int) -> bytes | None:
+def no_error_body(version: int, code: int) -> bytes | None:
     """For APIs whose response has no error field at the top: the connection is closed instead."""
     return None
 
 
 @dataclass(slots=True)
 class Route:
-    """One served API.
-
-    `versions`: lowest and highest version that is handled. `advertised` may include more (Produce 0-2, KAFKA-18659). `pipelined`: the next request
-    of the connection is handled before this one has its response. `request_bytes_max`: size limit of a whole request. `request_type`: class that
-    decodes requests, None if the handler decodes them by itself. `error_body(version, code)`: a response with only an error code, None if the API has
-    no such response.
-    """
+    """One served API on one node. `broker.serving.api.Api` describes the fields."""
 
     key: int
     name: str
@@ -96,18 +88,14 @@ class Route:
     advertised: tuple[int, int] = (-1, -1)
     pipelined: bool = False
     request_bytes_max: int = REQUEST_BYTES_MAX
-    request_type: type[Message] | None = None
-    error_body: ErrorBody = _no_error_body
+    error_body: ErrorBody = no_error_body
     flexible_response_from: int = -1
     stats: ApiStats = field(default_factory=lambda: ApiStats("unknown"))
     now_ns: Callable[[], int] = time.perf_counter_ns
     fail: Callable[[Request, Exception], None] = _unregistered
-    administrative: bool = field(init=False)
+    administrative: bool = True
 
     def __post_init__(self) -> None:
-        self.administrative = self.key not in STEADY_KEYS
-        if self.key == PRODUCE_KEY:
-            self.request_bytes_max = 2**31 - 1  # limited by the connection: most of it is records, which are not decoded
         if self.advertised[0] < 0:
             self.advertised = self.versions
         if self.flexible_response_from < 0:
@@ -127,12 +115,12 @@ class Request:
     `on_end`: releases what the handler holds if the client disconnects or the handler fails.
     `exclusive`: later requests of the connection wait until this one ends, or until `connection.resume` is called.
     `ended(request)`: called when the request ends. Usually `connection.completed`.
+    `head_bytes`: size of the length prefix and the response header.
     `pinned_bytes`: memory that the response keeps alive beyond its own size.
     `continues`: this is the second or a later part of a large request. The first part has used up the limits per request.
     """
 
     __slots__ = (
-        "_flexible",
         "api_version",
         "buffer",
         "client_id",
@@ -145,6 +133,7 @@ class Request:
         "ended",
         "error_response",
         "exclusive",
+        "head_bytes",
         "on_end",
         "parts",
         "parts_size",
@@ -166,7 +155,7 @@ class Request:
         self.decoded: Message | None = None
         self.client_id: str | None = None
         self.error_response: Callable[[int, str], bytes] | None = None
-        self._flexible = api_version >= route.flexible_response_from
+        self.head_bytes = 9 if api_version >= route.flexible_response_from else 8
         self.done = False
         self.exclusive = not route.pipelined
         self.close_after = False
@@ -178,46 +167,25 @@ class Request:
         self.on_end: Callable[[], None] | None = None
         self.started_ns = 0
 
-    def _head(self, size: int) -> bytes:
-        """Length prefix and response header for a body of `size` bytes."""
-        return _PREFIX_FLEXIBLE.pack(size + 5, self.correlation_id, 0) if self._flexible else _PREFIX.pack(size + 4, self.correlation_id)
-
-    @property
-    def head_bytes(self) -> int:
-        """Size of the length prefix and the response header."""
-        return _PREFIX_FLEXIBLE.size if self._flexible else _PREFIX.size
-
     def reply(self, body: bytes) -> None:
         """Send the response `body`, without header."""
-        if self.done:
-            return
-        head = self._head(len(body))
-        self.parts = (head + body,)
-        self.parts_size = len(head) + len(body)
-        self.done = True
-        self.ended(self)
-
-    def reply_parts(self, parts: Sequence[Buffer], size: int) -> None:
-        """Send a response body of `size` bytes in parts, which must not change until they are sent."""
-        if self.done:
-            return
-        head = self._head(size)
-        self.parts = (head, *parts)
-        self.parts_size = len(head) + size
-        self.done = True
-        self.ended(self)
-
-    def reply_raw(self, body: bytes) -> None:
-        """Send `body` behind a response header v0, whatever the route says."""
-        self._flexible = False
-        self.reply(body)
+        self.reply_parts((body,), len(body), True)
 
     def reply_bare(self, body: bytes) -> None:
-        """Send `body` without a header: an answer to a login after SaslHandshake 0."""
+        """Send `body` behind nothing but its length: an answer to a login after SaslHandshake 0."""
+        self.head_bytes = 4
+        self.reply(body)
+
+    def reply_parts(self, parts: Sequence[Buffer], size: int, join: bool = False) -> None:
+        """Send a response body of `size` bytes in parts, which must not change until they are sent. Every response leaves through here."""
         if self.done:
             return
-        self.parts = (len(body).to_bytes(4, "big") + body,)
-        self.parts_size = 4 + len(body)
+        if self.head_bytes == 9:
+            head = _HEAD_FLEXIBLE.pack(size + 5, self.correlation_id, 0)
+        else:
+            head = _HEAD.pack(size + 4, self.correlation_id) if self.head_bytes == 8 else size.to_bytes(4, "big")
+        self.parts = (b"".join((head, *parts)),) if join else (head, *parts)
+        self.parts_size = self.head_bytes + size
         self.done = True
         self.ended(self)
 

@@ -6,7 +6,7 @@ The one that has used the least time is the next, so a client with cheap request
 This is how operating systems share a CPU. Only differences between connections that compete count: `_level_ns` is the time that the last one in the
 queue had used. A connection that used less in the meantime, or did nothing, continues CREDIT_NS below that level.
 
-Steady and administrative requests (`broker.network.request.STEADY_KEYS`) have a queue each. That of administrative ones rests between its turns: a
+Steady and administrative requests (`Route.administrative`) have a queue each. That of administrative ones rests between its turns: a
 record needs a dozen turns of the loop until it is acknowledged, and CPU time for other threads and nodes of the machine.
 """
 

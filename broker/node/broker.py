@@ -20,7 +20,7 @@ from raft.api import Clock
 
 @dataclass(frozen=True, slots=True)
 class ServingBroker:
-    """Implements `broker.handlers.broker.Broker`."""
+    """Implements `broker.serving.broker.Broker`."""
 
     node_id: int
     clock: Clock

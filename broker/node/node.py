@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from broker.config import AdminConfig, NodeConfig
-from broker.handlers.registry import register_all
 from broker.io.environment import Environment, this_machine
 from broker.io.machine import descriptors_for_clients
 from broker.memory import MemoryBudget
@@ -29,6 +28,7 @@ from broker.node.administration.operations import Operations
 from broker.node.administration.quorum import Quorum
 from broker.node.administration.spreading import Spreading
 from broker.node.administration.task_runner import TaskRunner
+from broker.node.apis import register_all
 from broker.node.broker import ServingBroker
 from broker.node.health.exposure import PortWarnings
 from broker.node.health.health import Health
@@ -92,7 +92,7 @@ class ClientSide:
             descriptors=descriptors_for_clients(base.descriptors),
         )
         connections = number(settings, "max.connections", CONNECTIONS_MAX)
-        self.listener = KafkaListener(self.dispatcher.dispatch, base.clock, base.stats, base.pressure, limits, connections, base.memory)
+        self.listener = KafkaListener(self.dispatcher, base.clock, base.stats, base.pressure, limits, connections, base.memory)
         if config.kafka_tls is not None:
             self.listener.encrypt(config.kafka_tls)
         self.listener.administrative_turns.give_way = member.driver.is_writing

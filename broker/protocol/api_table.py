@@ -189,3 +189,6 @@ TABLE: dict[int, tuple[str, int, int, int]] = {
     91: ("AlterShareGroupOffsets", 0, 0, 0),
     92: ("DeleteShareGroupOffsets", 0, 0, 0),
 }
+
+# The keys that have a file in broker/handlers
+SERVED: tuple[int, ...] = (0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 50, 51, 55, 60, 61, 64, 65, 66, 74, 75)

@@ -1,6 +1,6 @@
 """Injects faults into the requests of one node: errors, delays and lost responses, by API.
 
-A fault replaces the handler of its API and restores it when it ends, so other requests are not slowed down. Runs on the node's loop thread.
+Requests are intercepted only while there is a fault. Runs on the node's loop thread.
 """
 
 from __future__ import annotations
@@ -16,11 +16,14 @@ from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.request import Handler, Request
-from cli.testing.error_responses import fail_request, failed_topics
+from broker.node.apis import SERVED_APIS
+from broker.protocol._generated.metadata import MetadataResponse
+from broker.protocol._generated.produce import ProduceRequest
+from broker.protocol.message import Message
 from cli.testing.kafka_client import CLIENT_ID
 
 POLL_S = 0.002
-METADATA = 3
+METADATA = MetadataResponse.api_key
 OWN_CLIENT = CLIENT_ID.decode()
 
 
@@ -58,16 +61,14 @@ class RequestFaults:
 
     def __init__(self, dispatcher: Dispatcher, listener: KafkaListener) -> None:
         self._listener = listener
-        self._routes = dispatcher.routes
-        self._ordinary = {key: route.handle for key, route in dispatcher.routes.items()}
+        self._dispatcher = dispatcher
 
     def apply(self, faults: Iterable[Fault]) -> None:
         """Replace all faults by these."""
         by_key: dict[int, list[Fault]] = {}
         for fault in faults:
             by_key.setdefault(fault.key, []).append(fault)
-        for key, ordinary in self._ordinary.items():
-            self._routes[key].handle = partial(self._handle, ordinary, by_key[key]) if key in by_key else ordinary
+        self._dispatcher.intercept = partial(self._handle, by_key) if by_key else None
 
     def drop_connections(self) -> int:
         """Close all client connections without responding to pending requests; returns their number."""
@@ -76,8 +77,9 @@ class RequestFaults:
             connection.close()
         return len(connections)
 
-    def _handle(self, ordinary: Handler, faults: list[Fault], request: Request) -> Any:
-        if request.client_id == OWN_CLIENT:
+    def _handle(self, by_key: dict[int, list[Fault]], request: Request) -> Any:
+        ordinary, faults = request.route.handle, by_key.get(request.route.key)
+        if not faults or request.client_id == OWN_CLIENT:
             return ordinary(request)
         hits = [fault for fault in faults if fault.hit()]
         handle = ordinary
@@ -109,8 +111,7 @@ class RequestFaults:
             await _finish(ordinary, copy)
         finally:
             detached.connection_lost(None)
-        head = 9 if request.api_version >= request.route.flexible_response_from else 8
-        return b"".join(copy.parts)[head:]
+        return b"".join(copy.parts)[copy.head_bytes :]
 
 
 async def _later(delay_ms: int, handle: Handler, request: Request) -> None:
@@ -126,3 +127,30 @@ async def _finish(handle: Handler, request: Request) -> None:
         await coroutine
     while not request.done:
         await asyncio.sleep(POLL_S)
+
+
+def fail_request(code: int, request: Request) -> None:
+    """Respond to `request` with error `code`. For a Produce with acks=0 close the connection instead, as with any error."""
+    body = SERVED_APIS[request.route.key].request.decode(request.buffer, request.position, request.api_version)[0]
+    if isinstance(body, ProduceRequest) and body.acks == 0:
+        request.close()
+        return
+    request.respond(error_response(request.route.key, body, code, request.api_version))
+
+
+def error_response(key: int, body: Message, code: int, version: int) -> Message:
+    """The response to `body` with `code` in all its error fields. Not for Metadata, whose response must contain the brokers."""
+    api = SERVED_APIS[key]
+    if api.injected is not None:
+        return api.injected(body, code, version)
+    if api.on_error is None:
+        raise ValueError(f"API key {key} declares no error response")
+    return api.on_error(body, code, "error injected by the test")
+
+
+def failed_topics(answer: bytes, version: int, code: int) -> bytes:
+    """The Metadata response `answer` with error `code` and no partitions for each topic."""
+    found, _ = MetadataResponse.decode(answer, 0, version)
+    for topic in found.topics:
+        topic.error_code, topic.partitions = code, []
+    return found.encode(version)

@@ -19,10 +19,12 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from broker.handlers.large_requests import LARGE_BYTES, REQUEST_BYTES_MAX, SHAPES, WHOLE_BYTES
 from broker.network.request import REQUEST_BYTES_MAX as UNSPLIT_BYTES_MAX
+from broker.node.apis import SERVED_APIS
 from broker.protocol.errors import EncodeError
 from broker.protocol.message import Structure
+from broker.serving.api import WHOLE_BYTES
+from broker.serving.large_requests import LARGE_BYTES, SPLIT_BYTES_MAX
 from tests.fuzz.hostile import ENVIRONMENT
 from tests.fuzz.typed import SERVED, Typed, harmless, typed
 from tests.fuzz.values import STABLE, Known
@@ -84,7 +86,7 @@ def requests(seed: int, ids: dict[str, bytes]) -> Iterator[tuple[str, str, bytes
     """(name of the API, description, frame)."""
     rng = Random(seed)
     for key, (_, version) in SERVED.items():
-        limits = (LARGE_BYTES, REQUEST_BYTES_MAX) if key in SHAPES else (WHOLE_BYTES, UNSPLIT_BYTES_MAX)
+        limits = (LARGE_BYTES, SPLIT_BYTES_MAX) if SERVED_APIS[key].splits else (WHOLE_BYTES, UNSPLIT_BYTES_MAX)
         first = typed(rng, Known(ids), key, 0.0)
         for path in lists_of(first.message):
             for size, numbered in itertools.product(limits, (False, True)):

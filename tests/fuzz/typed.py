@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
 
-from broker.handlers.registry import HANDLERS
+from broker.node.apis import SERVED_APIS
 from broker.protocol.api_keys import APIS
 from broker.protocol.generator import kafka_json
 from broker.protocol.generator.schema import FieldLayout, MessageSchema, StructLayout, layout_of, snake
@@ -20,7 +20,7 @@ from broker.protocol.message import Message
 from tests.fuzz.values import BITS, STRINGS, Context, Known, scalar
 
 CLIENT_ID: Final = b"fuzz"
-SERVED: Final[dict[int, tuple[int, int]]] = {module.KEY: module.VERSIONS for module in HANDLERS}
+SERVED: Final[dict[int, tuple[int, int]]] = {api.key: api.versions for api in SERVED_APIS.values()}
 """Key -> (first version, last version)."""
 UNREGISTER_BROKER: Final = """{"apiKey": 64, "type": "request", "name": "UnregisterBrokerRequest", "validVersions": "0", "flexibleVersions": "0+",
     "fields": [{"name": "BrokerId", "type": "int32", "versions": "0+"}]}"""

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from broker.protocol.api_table import SERVED
 from broker.protocol.errors import ProtocolError
 from broker.protocol.generator import kafka_json
-from broker.protocol.generator.served import SERVED
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,

@@ -5,17 +5,17 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 
-from broker.handlers.broker import QuorumStatus, ReplicaSize
 from broker.metadata.planning.reconciler import TransferLeader
 from broker.node.administration.quorum import Quorum
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas
+from broker.serving.broker import QuorumStatus, ReplicaSize
 from wal.entry import META_GROUP, GroupId
 
 
 class Administration:
-    """Implements `broker.handlers.broker.Administration`. Loop thread only."""
+    """Implements `broker.serving.broker.Administration`. Loop thread only."""
 
     __slots__ = ("_leadership", "_quorum", "_replicas", "log_dir")
 

@@ -6,8 +6,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from broker.protocol.generator.catalogue import API_TABLE, GENERATED, generate, load
-from broker.protocol.generator.served import SERVED
+from broker.protocol.generator.catalogue import API_TABLE, GENERATED, generate, load, served_keys
 
 FOLDER = Path(__file__).resolve().parent.parent
 
@@ -17,7 +16,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--check", action="store_true", help="write nothing; fail when the files are not what would be written")
     parser.add_argument("--output", type=Path, default=FOLDER, help="folder to write to")
     options = parser.parse_args(arguments)
-    files = generate(load(), SERVED)
+    pairs = load()
+    files = generate(pairs, served_keys(pairs, FOLDER.parent / "handlers"))
     folder: Path = options.output
     existing = [path for path in (folder / API_TABLE, *folder.glob(f"{GENERATED}/*.py")) if path.is_file()]
     present = {path.relative_to(folder).as_posix(): path.read_text("utf-8") for path in existing}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 
 from broker.protocol.generator import kafka_json, kio_source
 from broker.protocol.generator.module import file_name, write_module
-from broker.protocol.generator.schema import NO_LAST, MessageSchema, SchemaError, Versions, snake
+from broker.protocol.generator.schema import NO_LAST, MessageSchema, SchemaError, snake
 
 Pair = tuple[MessageSchema, MessageSchema]
 GENERATED = "_generated"
@@ -30,17 +31,28 @@ def _pairs(schemas: Iterable[MessageSchema]) -> dict[int, Pair]:
     return {key: (requests[key], responses[key]) for key in requests if key in responses}
 
 
-def generate(pairs: Mapping[int, Pair], served: Mapping[int, tuple[int, int]]) -> dict[str, str]:
+def served_keys(pairs: Mapping[int, Pair], handlers: Path) -> list[int]:
+    """The keys that have a file in `handlers`. Only names are read: a new handler cannot be imported before its codec exists."""
+    keys = {file_name(request): key for key, (request, _) in pairs.items()}
+    names = {path.name for path in handlers.glob("[!_.]*.py")}
+    if unknown := sorted(names - keys.keys()):
+        raise SchemaError(f"{handlers / unknown[0]} is not named after a Kafka API; rename it, or move shared code to broker/serving")
+    return sorted(keys[name] for name in names)
+
+
+def generate(pairs: Mapping[int, Pair], served: Sequence[int]) -> dict[str, str]:
     """Return the generated files: path below `broker/protocol` → text."""
-    files = {f"{GENERATED}/__init__.py": '"""Written by `python -m broker.protocol.generator`: do not edit."""\n', API_TABLE: _api_table(pairs)}
-    for key, (first, last) in sorted(served.items()):
-        if key not in pairs:
-            raise SchemaError(f"served.py names key {key}, which no definition has")
-        files[f"{GENERATED}/{file_name(pairs[key][0])}"] = write_module(pairs[key], Versions(first, last))
+    files = {
+        f"{GENERATED}/__init__.py": '"""Written by `python -m broker.protocol.generator`: do not edit."""\n',
+        API_TABLE: _api_table(pairs, served),
+    }
+    for key in served:
+        request = pairs[key][0]
+        files[f"{GENERATED}/{file_name(request)}"] = write_module(pairs[key], request.versions)
     return files
 
 
-def _api_table(pairs: Mapping[int, Pair]) -> str:
+def _api_table(pairs: Mapping[int, Pair], served: Sequence[int]) -> str:
     request_header, response_header = kafka_json.header("RequestHeader"), kafka_json.header("ResponseHeader")
     if (request_header.flexible.first, response_header.flexible.first) != (2, 1):
         raise SchemaError("the header definitions have changed; update broker.protocol.headers")
@@ -61,7 +73,7 @@ def _api_table(pairs: Mapping[int, Pair]) -> str:
         name = request.name.removesuffix("Request")
         first_flexible = min(request.flexible.first, NO_LAST)
         lines.append(f'    {key}: ("{name}", {request.versions.first}, {request.versions.last}, {first_flexible}),')
-    lines += ["}", ""]
+    lines += ["}", "", "# The keys that have a file in broker/handlers", f"SERVED: tuple[int, ...] = {tuple(served)}", ""]
     return "\n".join(lines)
 
 

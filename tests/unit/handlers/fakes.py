@@ -14,8 +14,6 @@ from broker.coordinator.runtime.internal_topics import InternalTopics
 from broker.coordinator.transactions.machine import Answer as TransactionAnswer
 from broker.coordinator.transactions.state import Transaction
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.broker import QuorumStatus, ReplicaSize
-from broker.handlers.registry import register_all
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import TopicResult
@@ -29,10 +27,12 @@ from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
+from broker.node.apis import register_all
 from broker.partition.api import AppendResult, ReadResult
 from broker.protocol.api_keys import APIS
 from broker.security.acls import Acl, AclFilter
 from broker.security.session import Session
+from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
 from tests.clock import ManualClock
 from tests.conditions import until
@@ -541,7 +541,7 @@ class World:
         self.pressure = Pressure()
         self.dispatcher = Dispatcher(self.stats, itertools.count(step=1000).__next__)
         self.services = register_all(self.broker, self.dispatcher, _session_ids())
-        self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, limits, max_connections)
+        self.listener = KafkaListener(self.dispatcher, self.clock, self.stats, self.pressure, limits, max_connections)
         self.listener.administrative_turns.rest_factor = 0  # the clock stands still
         self.services.authentication.attach(self.listener)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 
-from broker.handlers.codec_thread import INLINE_BYTES
-from broker.handlers.turns import RankedLock
 from broker.network.request import NEVER_FLEXIBLE, Request, Route
+from broker.serving.codec_thread import INLINE_BYTES
+from broker.serving.turns import RankedLock
 from tests.unit.handlers.fakes import World
 
 KEY = 999

@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers.registry import HANDLERS
+from broker.node.apis import SERVED_APIS
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from tests.unit.handlers.fakes import World
 
@@ -20,7 +20,7 @@ def test_returns_all_served_versions(world: World, version: int) -> None:
     assert listed[0] == (0, 13)  # KAFKA-18659
     assert listed[1] == (4, 18)
     assert listed[18] == (0, 4)
-    assert listed == {module.KEY: module.VERSIONS for module in HANDLERS} | {0: (0, 13)}
+    assert listed == {api.key: api.versions for api in SERVED_APIS.values()} | {0: (0, 13)}
     if version >= 3:
         assert [(one.name, one.max_version_level) for one in response.finalized_features] == [
             ("metadata.version", 25),
@@ -33,7 +33,7 @@ def test_unsupported_version_gets_a_version_0_response(world: World) -> None:
     correlation = client.send(18, 99, b"whatever the future brings")
     (answer,) = client.answers()
     got, error, count = struct.unpack_from(">ihi", answer)
-    assert (got, error, count) == (correlation, ErrorCode.UNSUPPORTED_VERSION, len(HANDLERS))
+    assert (got, error, count) == (correlation, ErrorCode.UNSUPPORTED_VERSION, len(SERVED_APIS))
     assert len(answer) == 10 + 6 * count
     assert not client.transport.closing
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from broker.handlers.codec_thread import INLINE_BYTES, THREAD_REST_FACTOR, CodecThread
 from broker.memory import MemoryBudget
 from broker.network.turns import GIVE_WAY_FACTOR, Share, Turns
+from broker.serving.codec_thread import INLINE_BYTES, THREAD_REST_FACTOR, CodecThread
 
 WORK_NS = 1_000
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.topic_settings import DescribedSetting, SettingsView
 from broker.protocol._generated.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
@@ -15,6 +14,7 @@ from broker.protocol._generated.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
+from broker.serving.topic_settings import DescribedSetting, SettingsView
 from broker.settings import TOPIC_SETTINGS
 from tests.unit.handlers.fakes import World
 

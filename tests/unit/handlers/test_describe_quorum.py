@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers.broker import QuorumMember, QuorumStatus
 from broker.protocol._generated.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumRequestPartitionData,
     DescribeQuorumRequestTopicData,
     DescribeQuorumResponse,
 )
+from broker.serving.broker import QuorumMember, QuorumStatus
 from tests.unit.handlers.fakes import World
 
 

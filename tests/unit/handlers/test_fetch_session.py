@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.fetch_session import FetchSessionCache
 from broker.protocol.fetch import FetchPartition, FetchRequest
+from broker.serving.fetch_session import FetchSessionCache
 
 
 def test_sessions_and_partitions_in_the_cache_are_limited() -> None:

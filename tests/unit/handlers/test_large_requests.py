@@ -11,23 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.errors import ErrorCode
-from broker.handlers.codec_thread import INLINE_BYTES
 from broker.handlers.describe_topic_partitions import TOPICS_MAX
-from broker.handlers.large_requests import (
-    ELEMENTS,
-    LARGE_BYTES,
-    PART_BYTES,
-    PARTS_BYTES_MAX,
-    REQUEST_BYTES_MAX,
-    SHAPES,
-    TOGETHER_MAX,
-    LargeRequests,
-    encode_parts,
-    merge,
-    split,
-)
-from broker.handlers.turns import RankedLock
 from broker.metadata.image import BrokerImage
+from broker.node.apis import SERVED_APIS
 from broker.protocol._generated import (
     add_partitions_to_txn,
     alter_replica_log_dirs,
@@ -40,6 +26,20 @@ from broker.protocol._generated import (
 )
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from broker.protocol.errors import ProtocolError
+from broker.serving.api import ANY_SIZE, ELEMENTS
+from broker.serving.codec_thread import INLINE_BYTES
+from broker.serving.large_requests import (
+    LARGE_BYTES,
+    PART_BYTES,
+    PARTS_BYTES_MAX,
+    SPLIT_BYTES_MAX,
+    TOGETHER_MAX,
+    LargeRequests,
+    encode_parts,
+    merge,
+    split,
+)
+from broker.serving.turns import RankedLock
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 
@@ -82,7 +82,7 @@ def test_splits_three_nested_lists() -> None:
 
 def test_parts_with_long_names_have_fewer_elements() -> None:
     """The hashes of a hundred long names held the event loop for 50 ms."""
-    shape = SHAPES[42][0][1]
+    shape = SERVED_APIS[42].splits[0]
     for length, elements in ((10, ELEMENTS), (PART_BYTES // 10, 8), (30_000, 1)):
         request = delete_groups.DeleteGroupsRequest(groups_names=["g" * length] * (2 * ELEMENTS))
         parts = [delete_groups.DeleteGroupsRequest.decode(part, 0, 2)[0].groups_names for part in encode_parts(request, shape, 2)]
@@ -95,16 +95,10 @@ def test_a_long_name_is_not_repeated_in_thousands_of_parts() -> None:
     for length in (100, 30_000):
         request = offset_fetch.OffsetFetchRequest(group_id="g" * length, topics=topics)
         if length == 100:
-            assert sum(map(len, encode_parts(request, SHAPES[9][1][1], 5))) < PARTS_BYTES_MAX
+            assert sum(map(len, encode_parts(request, SERVED_APIS[9].splits[1], 5))) < PARTS_BYTES_MAX
         else:
             with pytest.raises(ProtocolError, match="a long name would be repeated"):
-                encode_parts(request, SHAPES[9][1][1], 5)
-
-
-def test_shapes_name_existing_fields() -> None:
-    for shapes in SHAPES.values():
-        for _, shape in shapes:
-            assert shape.request_lists[0] in shape.request.__slots__ and shape.response_lists[0] in shape.response.__slots__
+                encode_parts(request, SERVED_APIS[9].splits[1], 5)
 
 
 async def answers(client: Client, count: int) -> list[bytes]:
@@ -118,7 +112,7 @@ async def test_other_requests_are_handled_while_a_large_one_is_in_progress() -> 
     world = World()
     world.broker.add_topic("t0", 10)
     large, small = world.client(), world.client()
-    count = 20 * SHAPES[2][0][1].elements
+    count = 20 * SERVED_APIS[2].splits[0].elements
     sent = large.send(2, 6, ask(count, 3).encode(6))
     large.send(3, 9, MetadataRequest(topics=[MetadataRequestTopic(name="t0")]).encode(9))
     turns = 0
@@ -161,16 +155,15 @@ async def test_a_disconnect_ends_a_large_request(caplog: pytest.LogCaptureFixtur
 async def test_a_request_above_the_size_limit_is_refused(caplog: pytest.LogCaptureFixture) -> None:
     world = World()
     client = world.client()
-    names = [MetadataRequestTopic(name="x" * 200)] * (REQUEST_BYTES_MAX // 200)
+    names = [MetadataRequestTopic(name="x" * 200)] * (SPLIT_BYTES_MAX // 200)
     client.send(3, 9, metadata.MetadataRequest(topics=names).encode(9))
     assert client.transport.closing
     assert "at most 2097152 are allowed" in caplog.text
 
 
 def test_every_request_is_limited_or_split() -> None:
-    """Produce and Fetch decode their requests by themselves, ApiVersions has no list."""
-    routes = World().dispatcher.routes
-    assert [key for key, route in routes.items() if route.request_type is None and key not in SHAPES] == [0, 1]
+    """Produce and Fetch decode their requests by themselves, those of a login have no lists."""
+    assert [key for key, api in SERVED_APIS.items() if api.urgent_bytes == ANY_SIZE] == [0, 1, 17, 36]
 
 
 async def test_an_administrative_request_is_split() -> None:
@@ -274,9 +267,8 @@ async def test_requests_of_closed_connections_are_released_while_they_wait() -> 
 async def test_a_request_that_its_handler_keeps_is_counted_after_a_disconnect() -> None:
     world = World()
     kept: list[Any] = []
-    route, budget = world.dispatcher.routes[16], world.services.budget
-    route.handle = kept.append
-    LargeRequests(world.dispatcher, budget, world.services.long_responses.thread).wrap(route)
+    budget = world.services.budget
+    world.dispatcher.intercept = LargeRequests(world.services, SERVED_APIS[16], kept.append).handle
     client = world.client()
     client.send(16, 5, list_groups.ListGroupsRequest(states_filter=["x" * 30_000] * 10).encode(5))
     await until(lambda: kept)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.handlers.leaders_wait import WAIT_MS_MAX, wait_for_leaders
+from broker.serving.leaders_wait import WAIT_MS_MAX, wait_for_leaders
 from tests.clock import ManualClock
 from tests.unit.handlers.fakes import FakeBroker
 

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from broker.coordinator.groups.machine import GroupListing
-from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
+from broker.serving.long_responses import ELEMENTS_PER_TURN
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, stable_member
 

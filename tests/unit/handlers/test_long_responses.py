@@ -8,8 +8,6 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers import large_requests, long_responses
-from broker.handlers.long_responses import ELEMENTS_PER_TURN
 from broker.partition.producers import ProducerDescription
 from broker.protocol._generated import (
     add_partitions_to_txn,
@@ -23,6 +21,8 @@ from broker.protocol._generated import (
     sync_group,
 )
 from broker.protocol.message import Message
+from broker.serving import large_requests, long_responses
+from broker.serving.long_responses import ELEMENTS_PER_TURN
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import GroupWorld, joined_member

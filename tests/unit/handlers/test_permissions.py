@@ -11,16 +11,16 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.handlers import delete_acls, describe_acls
-from broker.handlers.authorization import DENIED
-from broker.handlers.permissions import RULES
-from broker.handlers.registry import HANDLERS
+from broker.node.apis import SERVED_APIS
+from broker.protocol.api_keys import ApiKey
 from broker.protocol.message import Structure
 from broker.security.acls import CLUSTER_NAME, Acl, Operation, Pattern, Permission, Resource, Rights
+from broker.serving.authorization import DENIED
 from tests.unit.handlers.fakes import World, batch
 from tests.unit.handlers.group_world import EVENTS_ID, GroupWorld
 
 ACCESS_ERRORS = frozenset(DENIED.values())
-MODULES = {module.KEY: module for module in HANDLERS}
+
 
 O, TOPIC, GROUP, CLUSTER, ID = Operation, Resource.TOPIC, Resource.GROUP, Resource.CLUSTER, Resource.TRANSACTIONAL_ID  # noqa: E741
 Right = tuple[Operation, Resource]
@@ -132,11 +132,16 @@ HIDING = {16: "groups", 60: "cluster_authorized_operations", 66: "transaction_st
 """Responses without errors, which only leave out what the client may not see: tests below."""
 OPEN = {17, 18, 36}
 """ApiVersions and the login."""
+# Every other API has `RIGHTS = [(body, rights), ...]` in its own test file.
+CASES += [
+    Case(key, *case)
+    for key in sorted(SERVED_APIS.keys() - {case.key for case in CASES} - HIDING.keys() - OPEN)
+    for case in importlib.import_module(f"tests.unit.handlers.test_{ApiKey(key).name.lower()}").RIGHTS
+]
 
 
 def message(key: int, kind: str) -> Any:
-    module = importlib.import_module(f"broker.protocol._generated.{MODULES[key].__name__.rpartition('.')[2]}")
-    return next(one for name, one in vars(module).items() if name.endswith(kind) and getattr(one, "api_key", None) == key)
+    return getattr(SERVED_APIS[key], kind.lower())
 
 
 def build(structure: Any, values: dict[str, Any]) -> Any:
@@ -177,13 +182,12 @@ async def ask(world: GroupWorld, key: int, body: dict[str, Any], version: int, u
 
 
 def test_every_served_api_has_a_rule_and_a_test() -> None:
-    assert set(RULES) == set(MODULES)
-    assert {case.key for case in CASES} | set(HIDING) | OPEN == set(MODULES)
+    assert {case.key for case in CASES} | set(HIDING) | OPEN == set(SERVED_APIS)
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.key}-{'-'.join(f'{o.name}_{r.name}' for o, r in case.rights)}")
 async def test_a_request_needs_exactly_these_rights(case: Case) -> None:
-    first, last = case.versions or MODULES[case.key].VERSIONS
+    first, last = case.versions or SERVED_APIS[case.key].versions
     for version in {first, (first + last) // 2, last}:
         for missing in case.rights:
             world = world_with(*(allow(*right) for right in case.rights if right != missing))

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers import authentication
-from broker.handlers.authentication import FRAME_BYTES_MAX
 from broker.network.request import Request
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from broker.security.credentials import PLAIN, SHA_256, SHA_512, new_credential
+from broker.serving import authentication
+from broker.serving.authentication import FRAME_BYTES_MAX
 from broker.settings import broker_settings
 from client.login import Login, ScramClient, plain_token
 from tests.conditions import until

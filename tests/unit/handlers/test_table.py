@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from broker.handlers.registry import HANDLERS
-from broker.handlers.table import REASONS, main, render
+from broker.node.apis import SERVED_APIS
+from broker.node.apis_page import REASONS, main, render
 from broker.protocol.api_keys import APIS
 
 
 @pytest.mark.interpreted("the page is made of docstrings of modules, which compiled ones do not have")
 def test_the_page_is_up_to_date() -> None:
-    assert main(["--check"]) == 0, "run python -m broker.handlers.table"
+    assert main(["--check"]) == 0, "run python -m broker.node.apis_page"
 
 
 def test_every_api_key_is_listed_once() -> None:
@@ -23,12 +23,12 @@ def test_every_api_key_is_listed_once() -> None:
 
 
 def test_apis_that_are_not_served_have_a_reason() -> None:
-    assert set(APIS) - {module.KEY for module in HANDLERS} <= set(REASONS)
+    assert set(APIS) - {api.key for api in SERVED_APIS.values()} <= set(REASONS)
 
 
 def test_the_highest_version_of_the_definitions_is_served() -> None:
     """But two-phase commit, which is unstable in Kafka itself (KIP-939)."""
-    lower = {module.KEY: module.VERSIONS[1] for module in HANDLERS if module.VERSIONS[1] != APIS[module.KEY].last_version}
+    lower = {api.key: api.versions[1] for api in SERVED_APIS.values() if api.versions[1] != APIS[api.key].last_version}
     assert lower == {22: 5}
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.handlers.topic_settings import ConfigSource, SettingsView
+from broker.serving.topic_settings import ConfigSource, SettingsView
 from broker.settings import broker_settings
 
 

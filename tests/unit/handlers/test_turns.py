@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.handlers.turns import STARTED_PER_TURN, in_turns
+from broker.serving.turns import STARTED_PER_TURN, in_turns
 
 
 async def test_other_callbacks_run_while_many_tasks_are_started() -> None:

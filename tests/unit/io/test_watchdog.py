@@ -87,7 +87,7 @@ def test_a_pause_in_a_task_is_logged_with_its_request() -> None:
         request = found
         return work()
 
-    server.dispatcher.routes[METADATA].handle = start
+    server.dispatcher.intercept = start
     asyncio.run(handle())
     assert "Metadata v1" in server.stats.take_busiest()
 

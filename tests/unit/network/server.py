@@ -29,12 +29,12 @@ class Server:
         self.kinds: list[type] = []
         self.dispatcher.register(
             [
-                Route(PRODUCE, "Produce", (0, 3), NEVER_FLEXIBLE, self.take, pipelined=True),
-                Route(FETCH, "Fetch", (0, 3), NEVER_FLEXIBLE, self.take),
+                Route(PRODUCE, "Produce", (0, 3), NEVER_FLEXIBLE, self.take, pipelined=True, administrative=False, request_bytes_max=2**31 - 1),
+                Route(FETCH, "Fetch", (0, 3), NEVER_FLEXIBLE, self.take, administrative=False),
                 Route(METADATA, "Metadata", (0, 3), NEVER_FLEXIBLE, self.echo),
             ]
         )
-        self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, limits, max_connections)
+        self.listener = KafkaListener(self.dispatcher, self.clock, self.stats, self.pressure, limits, max_connections)
         self.listener.administrative_turns.rest_factor = 0  # the clock stands still
 
     def take(self, request: Request) -> None:

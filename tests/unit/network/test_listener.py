@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator
 import pytest
 import uvloop
 
-from broker.handlers.registry import register_all
 from broker.io.clock import LoopClock
 from broker.network import blocked_by
 from broker.network.dispatcher import Dispatcher
@@ -18,6 +17,7 @@ from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener, ListenError
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
+from broker.node.apis import register_all
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
@@ -68,7 +68,7 @@ async def node() -> AsyncIterator[Node]:
     pressure = Pressure()
     dispatcher = Dispatcher(stats)
     register_all(broker, dispatcher)
-    listener = KafkaListener(dispatcher.dispatch, clock, stats, pressure, ConnectionLimits())
+    listener = KafkaListener(dispatcher, clock, stats, pressure, ConnectionLimits())
     await listener.start("127.0.0.1", 0)
     yield Node(listener, broker, pressure, stats, dispatcher)
     await listener.stop(1000)
@@ -208,7 +208,7 @@ async def test_stop_waits_for_requests_in_flight(node: Node) -> None:
 
 
 async def test_an_address_in_use_is_reported_with_the_process_that_uses_it(node: Node) -> None:
-    second = KafkaListener(lambda connection, frame: None, LoopClock(asyncio.get_running_loop()), NetworkStats())
+    second = KafkaListener(Dispatcher(NetworkStats()), LoopClock(asyncio.get_running_loop()), NetworkStats())
     with pytest.raises(ListenError, match=rf"Port {node.listener.port} already in use( by pid \d+ \(.+\))?\. .*--kafka-port"):
         await second.start("127.0.0.1", node.listener.port)
     with pytest.raises(ListenError, match="not an address of this machine"):
@@ -219,7 +219,7 @@ async def test_two_listeners_share_a_port_with_reuse_port(node: Node) -> None:
     if not hasattr(socket, "SO_REUSEPORT"):
         pytest.skip("no SO_REUSEPORT on this system")
     clock = LoopClock(asyncio.get_running_loop())
-    first, second = (KafkaListener(lambda connection, frame: None, clock, NetworkStats()) for _ in range(2))
+    first, second = (KafkaListener(Dispatcher(NetworkStats()), clock, NetworkStats()) for _ in range(2))
     await first.start("127.0.0.1", 0, reuse_port=True)
     await second.start("127.0.0.1", first.port, reuse_port=True)
     assert first.port == second.port

@@ -28,7 +28,7 @@ class Bounded(Server):
     def __init__(self, limit_bytes: int = 8 * MIB) -> None:
         super().__init__()
         self.budget = MemoryBudget(limit_bytes)
-        self.listener = KafkaListener(self.dispatcher.dispatch, self.clock, self.stats, self.pressure, ConnectionLimits(), 1000, self.budget)
+        self.listener = KafkaListener(self.dispatcher, self.clock, self.stats, self.pressure, ConnectionLimits(), 1000, self.budget)
         self.listener.administrative_turns.rest_factor = 0  # the clock stands still
 
 
@@ -199,7 +199,7 @@ def test_a_connection_is_not_closed_for_requests_that_the_node_has_not_handled()
 def test_connections_beyond_the_reserved_descriptors_are_refused(caplog: pytest.LogCaptureFixture) -> None:
     server = Server()
     limits = ConnectionLimits(descriptors=100)
-    listener = KafkaListener(Dispatcher(NetworkStats()).dispatch, server.clock, server.stats, limits=limits)
+    listener = KafkaListener(Dispatcher(NetworkStats()), server.clock, server.stats, limits=limits)
     first = Client(listener, server.clock)
     assert listener.register(first.connection, 99)
     assert not listener.register(first.connection, 100)

@@ -14,6 +14,7 @@ import uvloop
 from broker.config import TlsConfig
 from broker.io.clock import LoopClock
 from broker.network import tls
+from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
@@ -30,7 +31,7 @@ def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLo
 async def started(folder: Path) -> tuple[Path, KafkaListener]:
     authority = make_authority(folder)
     certificate, key = make_certificate(authority, "node")
-    listener = KafkaListener(lambda connection, frame: None, LoopClock(asyncio.get_running_loop()), NetworkStats(), Pressure())
+    listener = KafkaListener(Dispatcher(NetworkStats()), LoopClock(asyncio.get_running_loop()), NetworkStats(), Pressure())
     listener.encrypt(TlsConfig(str(certificate), str(key)))
     await listener.start("127.0.0.1", 0)
     return authority, listener

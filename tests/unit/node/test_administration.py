@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from broker.handlers.broker import ReplicaSize
 from broker.node.administration.kafka_requests import Administration
+from broker.serving.broker import ReplicaSize
 from tests.unit.wal.helpers import GROUP, new_store
 from wal.entry import group_id
 

@@ -16,9 +16,9 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+from broker.protocol.api_table import SERVED
 from broker.protocol.generator.catalogue import GENERATED, Pair, generate, load
 from broker.protocol.generator.schema import EMPTY_STRUCT, Field, MessageSchema, StructLayout, layout_of
-from broker.protocol.generator.served import SERVED
 
 # Keys that come after the ones served now: groups, transactions, administration, and some that only kio defines.
 NEXT_KEYS = (8, 9, 10, 11, 12, 13, 14, 15, 16, 21, 24, 25, 26, 28, 33, 34, 35, 42, 43, 44, 45, 46, 47, 55, 61, 65, 66, 74, 75)
@@ -39,7 +39,7 @@ def _further_modules() -> Path:
     folder = Path(tempfile.mkdtemp(prefix="chronik-codec-")) / "generated_for_tests"
     (folder / GENERATED).mkdir(parents=True)
     pairs = catalogue()
-    wanted = {key: (pairs[key][0].versions.first, pairs[key][0].versions.last) for key in pairs if key not in SERVED}
+    wanted = [key for key in pairs if key not in SERVED]
     for name, text in generate(pairs, wanted).items():
         (folder / name).write_text(text, "utf-8")
     sys.path.insert(0, str(folder.parent))
@@ -63,7 +63,7 @@ def cases(keys: Any) -> list[tuple[MessageSchema, int]]:
     found = []
     for key in keys:
         request, response = catalogue()[key]
-        first, last = SERVED.get(key, (request.versions.first, request.versions.last))
+        first, last = request.versions.first, request.versions.last
         found += [(schema, version) for schema in (request, response) for version in range(first, last + 1)]
     return found
 

@@ -9,9 +9,9 @@ import pytest
 from broker.protocol.api_keys import APIS, ApiKey, api_name
 from broker.protocol.generator import kafka_json
 from broker.protocol.generator.__main__ import FOLDER, main
+from broker.protocol.generator.catalogue import served_keys
 from broker.protocol.generator.module import write_module
 from broker.protocol.generator.schema import NEVER, NO_LAST, SchemaError, Versions, layout_of, min_size, snake
-from broker.protocol.generator.served import SERVED
 from tests.unit.protocol.oracles import catalogue
 
 
@@ -32,9 +32,13 @@ def test_check_detects_changed_missing_and_stale_files(tmp_path):
     assert sorted(path.name for path in (tmp_path / "_generated").iterdir()) == sorted(path.name for path in (FOLDER / "_generated").glob("*.py"))
 
 
-def test_served_versions_are_within_the_schemas():
-    for key, (first, last) in SERVED.items():
-        assert APIS[key].first_version <= first <= last <= APIS[key].last_version
+def test_the_names_of_the_handlers_decide_what_is_generated(tmp_path):
+    for name in ("__init__", "update_features", "fetch"):
+        (tmp_path / f"{name}.py").write_text("import a_codec_that_is_not_generated_yet")
+    assert served_keys(catalogue(), tmp_path) == [1, 57]
+    (tmp_path / "shared.py").touch()
+    with pytest.raises(SchemaError, match=r"shared\.py is not named after a Kafka API"):
+        served_keys(catalogue(), tmp_path)
 
 
 def test_a_version_outside_the_schema_is_refused():

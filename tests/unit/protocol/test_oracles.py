@@ -7,8 +7,8 @@ import zlib
 
 import pytest
 
+from broker.protocol.api_table import SERVED
 from broker.protocol.generator import kafka_json
-from broker.protocol.generator.served import SERVED
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,

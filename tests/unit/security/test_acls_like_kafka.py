@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from broker.handlers.permissions import allowed_operations
 from broker.security.acls import CLUSTER_NAME, Acl, AclKey, Operation, Resource, Rights, Rules
+from broker.serving.permissions import allowed_operations
 
 CASES: list[dict[str, Any]] = json.loads((Path(__file__).parents[2] / "golden" / "acls" / "kafka-4.3.json").read_text())
 

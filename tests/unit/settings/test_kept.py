@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.handlers.topic_settings import SettingsView
 from broker.node.health.setting_warnings import SettingWarnings
 from broker.partition.config import TopicConfig
+from broker.serving.topic_settings import SettingsView
 from broker.settings import broker_settings, validate_topic_configs
 from broker.settings.live import LiveSettings
 

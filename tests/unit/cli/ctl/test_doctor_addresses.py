@@ -6,13 +6,13 @@ import ssl
 import pytest
 
 from broker.config import TlsConfig
-from broker.handlers.registry import register_all
 from broker.io.clock import LoopClock
 from broker.metadata.image import BrokerImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
+from broker.node.apis import register_all
 from cli.ctl.doctor_addresses import check_advertised
 from cli.ctl.findings import OK, PROBLEM, WARNING
 from client.login import Access
@@ -28,7 +28,7 @@ async def brokers():
         broker, dispatcher = FakeBroker(clock), Dispatcher(NetworkStats())
         broker.node_id = node_id
         register_all(broker, dispatcher)
-        found.append((broker, KafkaListener(dispatcher.dispatch, clock, dispatcher.stats, Pressure())))
+        found.append((broker, KafkaListener(dispatcher, clock, dispatcher.stats, Pressure())))
         await found[-1][1].start("127.0.0.1", 0)
     yield found
     for _, listener in found:

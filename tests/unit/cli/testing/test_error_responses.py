@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
-from broker.handlers.registry import HANDLERS
+from broker.node.apis import SERVED_APIS
 from broker.protocol._generated import metadata
-from broker.protocol.generator.served import SERVED
+from broker.protocol.api_table import SERVED
 from broker.protocol.message import Structure
-from cli.testing.error_responses import error_response, failed_topics, request_type
+from cli.testing.faults import error_response, failed_topics
 from tests.unit.protocol.oracles import case_name, cases, layout, random_tree, to_ours
 
 METADATA = 3
 ERROR = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-SERVED_VERSIONS = {module.KEY: range(module.VERSIONS[0], module.VERSIONS[1] + 1) for module in HANDLERS}
+SERVED_VERSIONS = {api.key: range(api.versions[0], api.versions[1] + 1) for api in SERVED_APIS.values()}
 REQUESTS = [
     (schema, version)
     for schema, version in cases(SERVED)
@@ -43,7 +43,7 @@ def test_an_error_response_contains_the_error(schema: Any, version: int) -> None
     found: set[int] = set()
     for seed in range(20):
         tree = random_tree(of, random.Random(zlib.crc32(f"{schema.name}{version}{seed}".encode())))
-        request, _ = request_type(schema.api_key).decode(to_ours(schema, of, tree).encode(version), 0, version)
+        request, _ = SERVED_APIS[schema.api_key].request.decode(to_ours(schema, of, tree).encode(version), 0, version)
         answer = error_response(schema.api_key, request, ERROR, version)
         found |= codes(type(answer).decode(answer.encode(version), 0, version)[0])
     assert ERROR in found

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.services import Services
-from broker.handlers.turns import in_turns
 from broker.metadata.topic_names import check_topic_name
+from broker.serving.services import Services
+from broker.serving.turns import in_turns
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 TIMEOUT_MS = 30_000

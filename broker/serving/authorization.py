@@ -1,4 +1,4 @@
-"""Decides what clients may do, by the ACLs in the metadata. `broker.handlers.permissions` says which rights each API needs."""
+"""Decides what clients may do, by the ACLs in the metadata. `broker.serving.permissions` says which rights each API needs."""
 
 from __future__ import annotations
 

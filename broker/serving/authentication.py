@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from secrets import token_urlsafe
 
 from broker.errors import ErrorCode
-from broker.handlers.broker import Broker
 from broker.metadata.image import MetadataImage
 from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
@@ -30,6 +29,7 @@ from broker.protocol.api_keys import APIS, ApiKey
 from broker.security.credentials import MECHANISMS, PLAIN, find_for_plain, is_password
 from broker.security.scram import LoginError, ScramExchange, parse_plain
 from broker.security.session import Session
+from broker.serving.broker import Broker
 from wal import system
 from wal.entry import Buffer
 

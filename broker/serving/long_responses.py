@@ -12,11 +12,11 @@ from itertools import islice
 from typing import TypeVar
 
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.codec_thread import CodecThread, encode_and_discard
-from broker.handlers.turns import RankedLock, turn_of
 from broker.network.dispatcher import Dispatcher
 from broker.network.request import Request
 from broker.protocol.message import Message
+from broker.serving.codec_thread import CodecThread, encode_and_discard
+from broker.serving.turns import RankedLock, turn_of
 
 ELEMENTS_PER_TURN = 2_500
 ELEMENTS_PER_STEP = 500

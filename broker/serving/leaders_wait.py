@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from broker.handlers.broker import Broker
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import sleep
+from broker.serving.broker import Broker
 from wal.entry import GroupId
 
 WAIT_MS_MAX = 1_000

@@ -6,9 +6,9 @@ leaders. It turns to another broker only when the connection is closed.
 
 from __future__ import annotations
 
-from broker.handlers.broker import Broker
 from broker.network.request import Request
 from broker.protocol._generated.metadata import MetadataRequest
+from broker.serving.broker import Broker
 
 
 def is_cut_off(broker: Broker) -> bool:

@@ -3,13 +3,6 @@
 from __future__ import annotations
 
 from broker.errors import ErrorCode
-from broker.handlers.authentication import Authentication
-from broker.handlers.authorization import Authorizer
-from broker.handlers.broker import Broker
-from broker.handlers.codec_thread import CodecThread
-from broker.handlers.fetch_session import FetchSessionCache
-from broker.handlers.long_responses import LongResponses
-from broker.handlers.topic_settings import SettingsView
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.advertised import ClientHosts
@@ -19,6 +12,13 @@ from broker.network.phases import Sampler
 from broker.network.request import Request
 from broker.protocol.errors import ProtocolError
 from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
+from broker.serving.authentication import Authentication
+from broker.serving.authorization import Authorizer
+from broker.serving.broker import Broker
+from broker.serving.codec_thread import CodecThread
+from broker.serving.fetch_session import FetchSessionCache
+from broker.serving.long_responses import LongResponses
+from broker.serving.topic_settings import SettingsView
 from raft.address import canonical_host
 from wal.entry import META_TOPIC, GroupId
 

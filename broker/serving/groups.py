@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.errors import ErrorCode, KafkaError
-from broker.handlers.services import Services
 from broker.network.request import Request
+from broker.serving.services import Services
 from raft.address import canonical_host, host_of
 
 
