@@ -325,7 +325,7 @@ class Faults:
         """Damage a segment or a complete journal file. Later flushes exist, so recovery can tell this from a torn tail."""
         node = self.cluster.nodes[self.cluster.victim]
         journal = node.store._journal
-        if node.store._flushed_generation != journal.generation:
+        if node.store._flushes.generation != journal.generation:
             return  # no flush is known to follow the last full file
         current = journal.current.path
         paths = [path for path in node.files.paths() if path.startswith(("data/wal/", "data/journal/")) and path != current]

@@ -276,7 +276,7 @@ class PromisesAreDurable(Invariant):
         flushed = max(group.log.flushed_index, group.log.durable.last_index if group.log.reset_pending else 0)
         if index > flushed:
             self.fail(group, f"node {node.id} acknowledged {index}, flushed is {flushed}")
-        flush = node.store._flush
+        flush = node.store._flushes.running
         waiting = (
             [group.log.staged, *(frames.items for frames in flush.groups if frames.log is group.log)] if flush is not None else [group.log.staged]
         )

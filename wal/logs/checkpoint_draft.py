@@ -218,7 +218,7 @@ class Checkpoints:
 
     @property
     def due(self) -> bool:
-        return self.wanted or self.begun
+        return self.wanted or self._capture is not None or self.draft is not None
 
     def step(self, head: Callable[[int], Checkpoint], wait: bool, at_rest: bool) -> Draft | None:
         """Do the next step; the last one returns the draft. `head(sequence)`, `at_rest`: see `Draft`. `wait`: until the captured states can be

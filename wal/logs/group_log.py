@@ -16,11 +16,20 @@ from wal.entry import Entry, EntryKind, GroupId
 from wal.errors import check
 from wal.frame import HAS_STATE_FLAG, NEEDS_STATE_FLAG, Control, Copy, FrameKind, Item, pack_created, state_frame
 from wal.segments.durable import DurableLog, keep_last_base, run_term, trim_runs, truncate_runs
-from wal.segments.read_job import ReadJob, SegmentAccess, StartStateReader, plan_read, plan_read_at_offset, plan_read_at_timestamp
+from wal.segments.read_job import (
+    ReadJob,
+    SegmentAccess,
+    StartStateReader,
+    lost_segment,
+    plan_read,
+    plan_read_at_offset,
+    plan_read_at_timestamp,
+    plan_start_state,
+)
 from wal.segments.rewriting import RewriteJob, ScanJob, SegmentFiles, plan_rewrite
 from wal.segments.rolling import PendingStart, summarize
 from wal.segments.scrubbing import CheckJob
-from wal.segments.segment import GroupKey, SegmentInfo, parse_segment_name, segment_name
+from wal.segments.segment import GroupKey, SegmentInfo
 
 _index_of = attrgetter("index")
 _offset_of = attrgetter("base_offset")
@@ -33,6 +42,7 @@ class Owner(Protocol):
     entry_bytes_max: int
     memory_bytes: int
     memory_entries: int
+    piece_bytes: int
     wall_ms: Callable[[], int]
 
     def stage(self, log: GroupLog) -> None:
@@ -40,8 +50,6 @@ class Owner(Protocol):
 
     def queue_write_behind(self, log: GroupLog) -> None:
         """Queue `log` for write-behind: it has enough committed, flushed entries for a piece."""
-
-    def piece_bytes(self) -> int: ...
 
     def segment_files(self, log: GroupLog) -> SegmentFiles: ...
 
@@ -162,7 +170,7 @@ class GroupLog:
         """Start an empty log with its first voters; staged."""
         self.configurations = [(0, configuration)]
         self.durable.configurations = [(0, configuration)]
-        self._stage(Control(FrameKind.GROUP_CREATED, payload=pack_created(self.topic, configuration)))
+        self.stage(Control(FrameKind.GROUP_CREATED, payload=pack_created(self.topic, configuration)))
 
     def recover(self, durable: DurableLog, entries: list[Entry]) -> None:
         """Start with the recovered state `durable` and with `entries`, those that are in no segment."""
@@ -183,7 +191,7 @@ class GroupLog:
         self.taken_index = segments.written_index
         self.rewritten_offset = segments.rewritten_offset()
         self.applied_floor = durable.applied.index if durable.applied is not None else 0
-        self.committed_index = max(segments.written_index, durable.applied.index if durable.applied is not None else 0)
+        self.committed_index = max(segments.written_index, self.applied_floor)
         self.next_offset = entries[-1].base_offset + entries[-1].record_count if entries else segments.written_offset
         self._owner.memory_bytes += sum(entry.size for entry in entries)
         self._owner.memory_entries += len(entries)
@@ -241,7 +249,7 @@ class GroupLog:
         self.flushed_index = min(self.flushed_index, index - 1)
         self.flight_index = min(self.flight_index, index - 1)
         self.staged = [item for item in self.staged if item_index(item) < index]
-        self._stage(Control(FrameKind.TRUNCATE_SUFFIX, self.last_term, index))
+        self.stage(Control(FrameKind.TRUNCATE_SUFFIX, self.last_term, index))
 
     def truncate_prefix(self, index: int, offset: int) -> None:
         index = max(index, self.first_index)
@@ -254,7 +262,7 @@ class GroupLog:
         trim_runs(self._runs, index)
         keep_last_base(self.configurations, index)
         flags = NEEDS_STATE_FLAG if self.capture_state is not None else 0
-        self._stage(Control(FrameKind.LOG_START, 0, index, offset, flags=flags))
+        self.stage(Control(FrameKind.LOG_START, 0, index, offset, flags=flags))
 
     def start_segment(self, state: AppliedState) -> bool:
         index = state.index
@@ -296,7 +304,7 @@ class GroupLog:
         )
         if offset > self.start_offset:
             self.start_offset = offset
-            self._stage(Control(FrameKind.LOG_START, 0, 0, offset, flags=NEEDS_STATE_FLAG))
+            self.stage(Control(FrameKind.LOG_START, 0, 0, offset, flags=NEEDS_STATE_FLAG))
             self.advance_start()
 
     def advance_start(self) -> None:
@@ -321,7 +329,7 @@ class GroupLog:
         self._runs = [(term, index, next_offset)] if index else []
         self.applied_state = None
         self.applied_floor = index
-        self._stage(Control(FrameKind.SNAPSHOT_INSTALLED, term, index, next_offset, configuration))
+        self.stage(Control(FrameKind.SNAPSHOT_INSTALLED, term, index, next_offset, configuration))
 
     def segments(self) -> Sequence[SegmentSummary]:
         return self._summarize(self.durable.segments.all())
@@ -336,7 +344,7 @@ class GroupLog:
             infos, written, offset = [], self._memory_first() - 1, self.start_offset
         else:
             written, offset = segments.written_index, segments.written_offset
-        entries = self._entries[self._place(written + 1) : self._place(self.committed_index + 1)]
+        entries = self.between(written + 1, self.committed_index)
         number = segments.coming or segments.numbers.next
         first = SegmentSummary(number, written + 1, offset, offset, size_bytes=0, max_timestamp=-1, created_ms=self.created_ms, state_bytes=0)
         return summarize(infos, first, self.starts, entries)
@@ -371,7 +379,7 @@ class GroupLog:
             return
         self.quarantined = reason
         self._owner.quarantine_changed(self)
-        self._stage(Control(FrameKind.QUARANTINED, self.last_term, self.last_index, self.next_offset, reason.encode()))
+        self.stage(Control(FrameKind.QUARANTINED, self.last_term, self.last_index, self.next_offset, reason.encode()))
 
     # Reading
 
@@ -413,10 +421,7 @@ class GroupLog:
         return entry.index
 
     def lost_segment(self) -> str:
-        missing = self._owner.access.missing
-        path = missing.pop(self.key, "") if missing else ""
-        found = parse_segment_name(path.rpartition("/")[2])
-        return path if found is not None and any(info.number == found[1] for info in self.durable.segments) else ""
+        return lost_segment(self, self._owner.access)
 
     def has_gap_frames(self) -> bool:
         access = self._owner.access
@@ -458,13 +463,7 @@ class GroupLog:
         return plan_read_at_timestamp(self, self._owner.access, timestamp_ms)
 
     def start_state_job(self) -> StartStateReader:
-        access = self._owner.access
-        info = None if self.reset_pending else self.durable.segments.start_at(self.start_offset)
-        if info is not None and info.first_index >= self.first_index:
-            path = f"{access.directory}/{self.topic}/{segment_name(self.partition, info.number)}"
-            return StartStateReader(access, path, self.key, None)
-        pending = [start.state for start in self.starts if start.state.next_offset <= self.start_offset]
-        return StartStateReader(access, "", self.key, pending[-1] if pending else None)
+        return plan_start_state(self, self._owner.access)
 
     @property
     def memory_entries(self) -> list[Entry]:
@@ -503,7 +502,7 @@ class GroupLog:
             size += entries[at].size
         self.writable_index = limit
         self.writable_bytes = size
-        if not self.is_queued and (size >= self._owner.piece_bytes() or (self.starts and self.has_piece())):
+        if not self.is_queued and (size >= self._owner.piece_bytes or (self.starts and self.has_piece())):
             self._owner.queue_write_behind(self)
 
     @property
@@ -533,27 +532,16 @@ class GroupLog:
                 return entries[start:at]
         return entries[start:stop]
 
-    def to_copy(self, generation: int, above: int = 0) -> list[Entry]:
-        """Entries above index `above` that are only in journal generations ≤ `generation` and in no segment."""
-        if self.reset_pending:
-            return []
-        found: list[Entry] = []
-        for first, last in self.durable.unwritten_ranges(generation):
-            first, last = max(first, above + 1), min(last, self.flushed_index)
-            if first <= last:
-                found += self._entries[self._place(first) : self._place(last + 1)]
-        return found
+    def between(self, first: int, last: int) -> list[Entry]:
+        """The entries from index `first` to `last`, which must be in memory."""
+        return self._entries[self._place(first) : self._place(last + 1)]
 
-    def stage_copies(self, generation: int) -> bool:
-        """Stage copies of all entries that are only in journal generations ≤ `generation`; False when there are none."""
-        copies: list[Item] = [Copy(entry) for entry in self.to_copy(generation)]
-        if not copies:
-            return False
+    def stage_copies(self, entries: list[Entry], generation: int) -> None:
+        """Stage `entries` again, because they are only in journal generations ≤ `generation`."""
         self.copied_generation = generation
-        self.staged[:0] = copies
+        self.staged[:0] = [Copy(entry) for entry in entries]
         if not self.is_staged:
             self._owner.stage(self)
-        return True
 
     def evict(self, index: int) -> None:
         """Drop entries ≤ index from memory, as far as they are in segments."""
@@ -598,7 +586,7 @@ class GroupLog:
             return index - (self.last_index + 1 - len(self._entries))
         return bisect_left(self._entries, index, key=_index_of) if index >= self._memory_first() else -1
 
-    def _stage(self, item: Item) -> None:
+    def stage(self, item: Item) -> None:
         self.staged.append(item)
         if not self.is_staged:
             self._owner.stage(self)

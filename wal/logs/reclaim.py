@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from wal.entry import Entry
 from wal.frame import HEADER_BYTES
 from wal.journal.journal import Journal
 from wal.logs.group_log import GroupLog
@@ -107,6 +108,26 @@ class Reclaim:
         """Whether the next call of `blockers` looks at further logs."""
         return bool(self._unseen) and len(self._blockers) < self._journal.settings.groups_per_step
 
+    def stage_copies(self) -> bool:
+        """Stage copies of the entries that the last `blockers` have only in the generations being emptied; False when there are none."""
+        staged = False
+        for log in self._blockers:
+            if log.copied_generation < self.target and (entries := _entries_to_copy(log, self.target, 0)):
+                log.stage_copies(entries, self.target)
+                staged = True
+        return staged
+
+
+def _entries_to_copy(log: GroupLog, generation: int, above: int) -> list[Entry]:
+    """Entries above index `above` that are only in journal generations ≤ `generation` and in no segment."""
+    found: list[Entry] = []
+    if not log.reset_pending:
+        for first, last in log.durable.unwritten_ranges(generation):
+            first, last = max(first, above + 1), min(last, log.flushed_index)
+            if first <= last:
+                found += log.between(first, last)
+    return found
+
 
 def _bytes_to_copy(logs: Iterable[GroupLog], target: int, disk_full: bool) -> int:
     """Bytes to copy for generations up to `target`: entries that cannot be written behind, because they are uncommitted or the disk is full."""
@@ -114,7 +135,7 @@ def _bytes_to_copy(logs: Iterable[GroupLog], target: int, disk_full: bool) -> in
     for log in logs:
         if not disk_full and log.writable_index >= log.flushed_index:
             continue  # all of it can be written behind
-        entries = log.to_copy(target, 0 if disk_full else log.writable_index)
+        entries = _entries_to_copy(log, target, 0 if disk_full else log.writable_index)
         if entries:
             size += BLOCK_BYTES + sum(entry.size + HEADER_BYTES for entry in entries)
     return size

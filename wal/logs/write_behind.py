@@ -1,7 +1,7 @@
 """Write-behind: copies committed entries from memory to segments.
 
 Tracks which logs have enough to write, which segment files are not fsynced yet, and which written entries stay in memory for readers of the log's
-end. The store decides when a job runs. Loop thread only, except for the jobs.
+end. `wal.logs.background` decides when a job runs. Loop thread only, except for the jobs.
 """
 
 from __future__ import annotations

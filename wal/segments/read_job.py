@@ -18,6 +18,7 @@ from wal.entry import Entry
 from wal.errors import UNREADABLE, DamageError
 from wal.filesystem import FileSystem
 from wal.segments.durable import DurableLog
+from wal.segments.rolling import PendingStart
 from wal.segments.segment import (
     Describe,
     GroupKey,
@@ -26,6 +27,7 @@ from wal.segments.segment import (
     SegmentInfo,
     SegmentReader,
     load_index,
+    parse_segment_name,
     read_entries,
     read_start_state,
     rebuild_index,
@@ -52,6 +54,8 @@ class Log(Protocol):
     first_index: int
     last_index: int
     start_offset: int
+    reset_pending: bool
+    starts: list[PendingStart]
     durable: DurableLog
 
     @property
@@ -350,6 +354,21 @@ def plan_read_at_timestamp(log: Log, access: SegmentAccess, timestamp_ms: int) -
     low = max(log.first_index, log.durable.segments.written_index + 1)
     start = bisect_left(entries, low, key=attrgetter("index"))
     return ReadJob(entries[start:])
+
+
+def plan_start_state(log: Log, access: SegmentAccess) -> StartStateReader:
+    info = None if log.reset_pending else log.durable.segments.start_at(log.start_offset)
+    if info is not None and info.first_index >= log.first_index:
+        return StartStateReader(access, _place(log, access, info, None)[0], log.key, None)
+    pending = [start.state for start in log.starts if start.state.next_offset <= log.start_offset]
+    return StartStateReader(access, "", log.key, pending[-1] if pending else None)
+
+
+def lost_segment(log: Log, access: SegmentAccess) -> str:
+    missing = access.missing
+    path = missing.pop(log.key, "") if missing else ""
+    found = parse_segment_name(path.rpartition("/")[2])
+    return path if found is not None and any(info.number == found[1] for info in log.durable.segments) else ""
 
 
 def _recent(recent: list[PieceRecord], wanted: int, name: str) -> int | None:

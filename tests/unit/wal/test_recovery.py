@@ -353,7 +353,7 @@ def test_the_length_in_a_misplaced_header_hides_no_flush() -> None:
     append(log, b"x" * 13_000, 1)  # uncommitted, so that its file stays needed
     flush(store)
     fs.crash(Random(1), "none")
-    open_store(fs)._checkpoint_now()
+    open_store(fs)._background._checkpoint_now()
     fs.crash(Random(1), "none")
     store = open_store(fs)
     store.groups[GROUP].save_hard_state(99, 2)
