@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.deleting import Deleter
-from broker.coordinator.groups.group import Group, GroupState
+from broker.coordinator.groups.group import GroupState
 from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult, Member, SyncDone, SyncResult
 from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset, OffsetManager, TopicPartition
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
@@ -368,6 +368,3 @@ class GroupsMachine:
                 self._clock.call_soon(partial(next_groups, waits))
 
         next_groups()
-
-
-__all__ = ["Group", "GroupDescription", "GroupListing", "GroupsMachine", "MemberDescription"]

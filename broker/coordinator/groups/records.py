@@ -2,7 +2,7 @@
 
 Written: OffsetCommitKey 1, OffsetCommitValue 3, GroupMetadataKey 2, GroupMetadataValue 3 (big endian, version first, not flexible). A null value
 deletes the key. Read: all versions up to 4. Offsets have an additional record header `topic.id` (16 bytes): it distinguishes topics that had the same
-name. Every length is checked against the remaining bytes.
+name.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from broker.coordinator.runtime.limits import STRING_BYTES_MAX
 from broker.coordinator.runtime.machine import Write
+from broker.coordinator.runtime.reader import Reader, RecordFormatError
 
 OFFSET_KEY_VERSION = 1
 OFFSET_VALUE_VERSION = 3
@@ -70,10 +71,6 @@ class OffsetKey(NamedTuple):
 
 class GroupKey(NamedTuple):
     group: str
-
-
-class RecordFormatError(ValueError):
-    """A key or value is not in Kafka's format."""
 
 
 def offset_record(key: OffsetKey, value: StoredOffset) -> Write:
@@ -147,7 +144,7 @@ def _bytes(data: bytes) -> bytes:
 
 def decode_key(data: bytes) -> OffsetKey | GroupKey | None:
     """Return None for keys of other kinds (consumer and share groups). Raises RecordFormatError."""
-    reader = _Reader(data)
+    reader = Reader(data)
     version = reader.int16()
     if version in (0, OFFSET_KEY_VERSION):
         return OffsetKey(reader.text(), reader.text(), reader.int32())
@@ -156,8 +153,8 @@ def decode_key(data: bytes) -> OffsetKey | GroupKey | None:
 
 def decode_offset(data: bytes, headers: Sequence[tuple[str, bytes | None]] = ()) -> StoredOffset:
     """Raises RecordFormatError."""
-    reader = _Reader(data)
-    version = reader.value_version()
+    reader = Reader(data)
+    version = _value_version(reader)
     offset = reader.int64()
     leader_epoch = reader.int32() if version >= 3 else -1
     metadata = reader.text()
@@ -171,8 +168,8 @@ def decode_offset(data: bytes, headers: Sequence[tuple[str, bytes | None]] = ())
 
 def decode_group(data: bytes) -> StoredGroup:
     """Raises RecordFormatError."""
-    reader = _Reader(data)
-    version = reader.value_version()
+    reader = Reader(data)
+    version = _value_version(reader)
     protocol_type, generation_id = reader.text(), reader.int32()
     protocol, leader = reader.nullable(), reader.nullable()
     timestamp_ms = reader.int64() if version >= 2 else -1
@@ -180,7 +177,7 @@ def decode_group(data: bytes) -> StoredGroup:
     return StoredGroup(protocol_type, generation_id, protocol, leader, timestamp_ms, members)
 
 
-def _decode_member(reader: _Reader, version: int) -> StoredMember:
+def _decode_member(reader: Reader, version: int) -> StoredMember:
     member_id = reader.text()
     instance_id = reader.nullable() if version >= 3 else None
     client_id, client_host = reader.text(), reader.text()
@@ -194,82 +191,9 @@ def _decode_member(reader: _Reader, version: int) -> StoredMember:
     return member
 
 
-class _Reader:
-    """Reads one key or value. From version 4 on it is `flexible`: lengths are unsigned varints of length + 1."""
-
-    __slots__ = ("_data", "_position", "flexible")
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._position = 0
-        self.flexible = False
-
-    def value_version(self) -> int:
-        version = self.int16()
-        if not 0 <= version <= NEWEST_VALUE_VERSION:
-            raise RecordFormatError(f"value version {version} is unknown; versions 0 to {NEWEST_VALUE_VERSION} are supported")
-        self.flexible = version >= 4
-        return version
-
-    def _number(self, form: struct.Struct) -> int:
-        end = self._position + form.size
-        if end > len(self._data):
-            raise RecordFormatError(f"truncated at byte {self._position} of {len(self._data)}")
-        number: int = form.unpack_from(self._data, self._position)[0]
-        self._position = end
-        return number
-
-    def int16(self) -> int:
-        return self._number(_SHORT)
-
-    def int32(self) -> int:
-        return self._number(_INT)
-
-    def int64(self) -> int:
-        return self._number(_LONG)
-
-    def _varint(self) -> int:
-        value = shift = 0
-        while shift < 35 and self._position < len(self._data):
-            byte = self._data[self._position]
-            self._position += 1
-            value |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return value
-            shift += 7
-        raise RecordFormatError("a number is truncated or too long")
-
-    def _take(self, length: int) -> bytes:
-        end = self._position + length
-        if length < 0 or end > len(self._data):
-            raise RecordFormatError(f"a length of {length} bytes at byte {self._position}, but only {len(self._data) - self._position} are left")
-        taken = self._data[self._position : end]
-        self._position = end
-        return taken
-
-    def nullable(self) -> str | None:
-        length = self._varint() - 1 if self.flexible else self.int16()
-        if length == -1:
-            return None
-        try:
-            return self._take(length).decode()
-        except UnicodeDecodeError as cause:
-            raise RecordFormatError("a string is not UTF-8") from cause
-
-    def text(self) -> str:
-        text = self.nullable()
-        if text is None:
-            raise RecordFormatError("a string is null")
-        return text
-
-    def blob(self) -> bytes:
-        return self._take(self._varint() - 1 if self.flexible else self.int32())
-
-    def count(self) -> int:
-        count = self._varint() - 1 if self.flexible else self.int32()
-        if not 0 <= count <= len(self._data) - self._position:
-            raise RecordFormatError(f"{count} members in {len(self._data) - self._position} bytes")
-        return count
-
-    def tags(self) -> dict[int, bytes]:
-        return {self._varint(): self._take(self._varint()) for _ in range(self._varint())}
+def _value_version(reader: Reader) -> int:
+    version = reader.int16()
+    if not 0 <= version <= NEWEST_VALUE_VERSION:
+        raise RecordFormatError(f"value version {version} is unknown; versions 0 to {NEWEST_VALUE_VERSION} are supported")
+    reader.flexible = version >= 4
+    return version

@@ -15,7 +15,6 @@ import msgspec
 from broker.coordinator.groups.records import (
     GroupKey,
     OffsetKey,
-    RecordFormatError,
     StoredGroup,
     StoredMember,
     StoredOffset,
@@ -26,6 +25,7 @@ from broker.coordinator.groups.records import (
     offset_record,
 )
 from broker.coordinator.runtime.machine import Applied, Write
+from broker.coordinator.runtime.reader import RecordFormatError
 from broker.memory import text_bytes
 from wal.errors import DamageError
 

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from struct import Struct, error
 
+from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.transactions.state import NO_EPOCH, NO_PRODUCER_ID, TopicPartition, Transaction, TransactionState
+from broker.protocol.primitives import write_uvarint
 from wal.errors import DamageError
 
 KEY_VERSION = 0
@@ -48,12 +50,12 @@ def encode_value(transaction: Transaction) -> bytes:
     by_topic: dict[str, list[int]] = {}
     for topic, partition in sorted(t.partitions):
         by_topic.setdefault(topic, []).append(partition)
-    _write_uvarint(out, len(by_topic) + 1)
+    write_uvarint(out, len(by_topic) + 1)
     for topic, partitions in by_topic.items():
         name = topic.encode()
-        _write_uvarint(out, len(name) + 1)
+        write_uvarint(out, len(name) + 1)
         out += name
-        _write_uvarint(out, len(partitions) + 1)
+        write_uvarint(out, len(partitions) + 1)
         for partition in partitions:
             out += _I32.pack(partition)
         out.append(0)
@@ -67,10 +69,10 @@ def encode_value(transaction: Transaction) -> bytes:
         tags.append((_TAG_VERSION, _I16.pack(t.client_version)))
     if t.last_epoch != NO_EPOCH:
         tags.append((_TAG_LAST_EPOCH, _I16.pack(t.last_epoch)))
-    _write_uvarint(out, len(tags))
+    write_uvarint(out, len(tags))
     for tag, content in tags:
-        _write_uvarint(out, tag)
-        _write_uvarint(out, len(content))
+        write_uvarint(out, tag)
+        write_uvarint(out, len(content))
         out += content
     return bytes(out)
 
@@ -81,9 +83,9 @@ def decode_value(transactional_id: str, data: bytes) -> Transaction:
         version, producer_id, epoch, timeout_ms, state = _HEAD.unpack_from(data)
         if version not in (0, 1):
             raise DamageError(f"a value of __transaction_state has version {version}; this program supports 0 and 1, start a newer one")
-        reader = _Reader(data, _HEAD.size, flexible=version == 1)
-        partitions = reader.partitions()
-        updated_ms, started_ms = reader.times()
+        reader = Reader(data, _HEAD.size, flexible=version == 1)
+        partitions = _partitions(reader)
+        updated_ms, started_ms = reader.int64(), reader.int64()
         tags = reader.tags() if version == 1 else {}
         return Transaction(
             transactional_id,
@@ -99,77 +101,20 @@ def decode_value(transactional_id: str, data: bytes) -> Transaction:
             started_ms,
             updated_ms,
         )
-    except (error, IndexError, ValueError) as cause:
+    except (error, ValueError) as cause:
         raise DamageError(f"the value of transactional id {transactional_id!r} in __transaction_state cannot be decoded: {cause}") from cause
 
 
-class _Reader:
-    """Decodes a value. Every count is checked against the remaining bytes."""
-
-    __slots__ = ("_data", "_flexible", "_position")
-
-    def __init__(self, data: bytes, position: int, flexible: bool) -> None:
-        self._data = data
-        self._position = position
-        self._flexible = flexible
-
-    def partitions(self) -> frozenset[TopicPartition]:
-        found: list[TopicPartition] = []
-        for _ in range(self._count(3)):
-            length = self._uvarint() - 1 if self._flexible else self._fixed(_I16)
-            topic = self._bytes(length).decode()
-            found.extend((topic, self._fixed(_I32)) for _ in range(self._count(4)))
-            if self._flexible:
-                self.tags()
-        return frozenset(found)
-
-    def times(self) -> tuple[int, int]:
-        return self._fixed(_I64), self._fixed(_I64)
-
-    def tags(self) -> dict[int, bytes]:
-        found: dict[int, bytes] = {}
-        for _ in range(self._uvarint()):
-            tag = self._uvarint()
-            found[tag] = self._bytes(self._uvarint())
-        return found
-
-    def _count(self, smallest: int) -> int:
-        count = self._uvarint() - 1 if self._flexible else self._fixed(_I32)
-        if count * smallest > len(self._data) - self._position:
-            raise ValueError(f"{count} elements in {len(self._data) - self._position} bytes")
-        return max(count, 0)
-
-    def _bytes(self, length: int) -> bytes:
-        if not 0 <= length <= len(self._data) - self._position:
-            raise ValueError(f"a field of {length} bytes in {len(self._data) - self._position} remaining bytes")
-        self._position += length
-        return self._data[self._position - length : self._position]
-
-    def _fixed(self, form: Struct) -> int:
-        value: int = form.unpack_from(self._data, self._position)[0]
-        self._position += form.size
-        return value
-
-    def _uvarint(self) -> int:
-        value = shift = 0
-        while True:
-            byte = self._data[self._position]
-            self._position += 1
-            value |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return value
-            shift += 7
-            if shift > 28:
-                raise ValueError("a number is too long")
+def _partitions(reader: Reader) -> frozenset[TopicPartition]:
+    found: list[TopicPartition] = []
+    for _ in range(reader.count(nullable=True)):
+        topic = reader.text()
+        found.extend((topic, reader.int32()) for _ in range(reader.count(nullable=True)))
+        if reader.flexible:
+            reader.tags()
+    return frozenset(found)
 
 
 def _number(tags: dict[int, bytes], tag: int, form: Struct, default: int) -> int:
     content = tags.get(tag)
     return default if content is None else int(form.unpack(content)[0])
-
-
-def _write_uvarint(out: bytearray, value: int) -> None:
-    while value > 0x7F:
-        out.append((value & 0x7F) | 0x80)
-        value >>= 7
-    out.append(value)

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from broker.coordinator.groups.records import (
     GroupKey,
     OffsetKey,
-    RecordFormatError,
     StoredGroup,
     StoredMember,
     StoredOffset,
@@ -23,6 +22,7 @@ from broker.coordinator.groups.records import (
 )
 from broker.coordinator.groups.subscription import subscribed_topics
 from broker.coordinator.runtime.partitioning import java_hash, partition_for
+from broker.coordinator.runtime.reader import RecordFormatError
 from tests.unit.coordinator.support import subscription
 
 MEMBER = StoredMember("m-1", "i-1", "c", "/h", 60_000, 10_000, b"sub", b"asg")

@@ -1,0 +1,87 @@
+"""Reads the keys and values of internal topics. Every length is checked against the remaining bytes."""
+
+from __future__ import annotations
+
+import struct
+
+_SHORT, _INT, _LONG = struct.Struct(">h"), struct.Struct(">i"), struct.Struct(">q")
+
+
+class RecordFormatError(ValueError):
+    """A key or value is not in Kafka's format."""
+
+
+class Reader:
+    """Reads one key or value. `flexible`: lengths are unsigned varints of length + 1."""
+
+    __slots__ = ("_data", "_position", "flexible")
+
+    def __init__(self, data: bytes, position: int = 0, flexible: bool = False) -> None:
+        self._data = data
+        self._position = position
+        self.flexible = flexible
+
+    def _number(self, form: struct.Struct) -> int:
+        end = self._position + form.size
+        if end > len(self._data):
+            raise RecordFormatError(f"truncated at byte {self._position} of {len(self._data)}")
+        number: int = form.unpack_from(self._data, self._position)[0]
+        self._position = end
+        return number
+
+    def int16(self) -> int:
+        return self._number(_SHORT)
+
+    def int32(self) -> int:
+        return self._number(_INT)
+
+    def int64(self) -> int:
+        return self._number(_LONG)
+
+    def _varint(self) -> int:
+        value = shift = 0
+        while shift < 35 and self._position < len(self._data):
+            byte = self._data[self._position]
+            self._position += 1
+            value |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                return value
+            shift += 7
+        raise RecordFormatError("a number is truncated or too long")
+
+    def _take(self, length: int) -> bytes:
+        end = self._position + length
+        if length < 0 or end > len(self._data):
+            raise RecordFormatError(f"a length of {length} bytes at byte {self._position}, but only {len(self._data) - self._position} are left")
+        taken = self._data[self._position : end]
+        self._position = end
+        return taken
+
+    def nullable(self) -> str | None:
+        length = self._varint() - 1 if self.flexible else self.int16()
+        if length == -1:
+            return None
+        try:
+            return self._take(length).decode()
+        except UnicodeDecodeError as cause:
+            raise RecordFormatError("a string is not UTF-8") from cause
+
+    def text(self) -> str:
+        text = self.nullable()
+        if text is None:
+            raise RecordFormatError("a string is null")
+        return text
+
+    def blob(self) -> bytes:
+        return self._take(self._varint() - 1 if self.flexible else self.int32())
+
+    def count(self, nullable: bool = False) -> int:
+        count = self._varint() - 1 if self.flexible else self.int32()
+        if nullable and count < 0:
+            return 0
+        if not 0 <= count <= len(self._data) - self._position:
+            raise RecordFormatError(f"{count} elements in {len(self._data) - self._position} bytes")
+        return count
+
+    def tags(self) -> dict[int, bytes]:
+        return {self._varint(): self._take(self._varint()) for _ in range(self._varint())}
