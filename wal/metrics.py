@@ -31,17 +31,3 @@ class Histogram:
     @property
     def count(self) -> int:
         return sum(self.counts)
-
-    def quantile(self, share: float) -> float:
-        """The value below which `share` (0..1) of the observations lie, interpolated within its bucket; 0.0 without observations.
-
-        Values above the last bound are reported as the last bound.
-        """
-        wanted = share * self.count
-        seen, low = 0, 0.0
-        for bound, count in zip(self.bounds, self.counts, strict=False):
-            if count and seen + count >= wanted:
-                return low + (bound - low) * max(0.0, wanted - seen) / count
-            seen += count
-            low = bound
-        return low if seen < self.count else 0.0

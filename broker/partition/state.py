@@ -159,17 +159,3 @@ def decode_command(data: bytes) -> Command:
 
 def empty_state() -> PartitionState:
     return PartitionState(0, 0, -1, -1, {}, TransactionIndex())
-
-
-__all__ = [
-    "Command",
-    "ExpireProducers",
-    "LogStart",
-    "PartitionState",
-    "StateEncoder",
-    "decode_command",
-    "decode_state",
-    "empty_state",
-    "encode_command",
-    "without_aborted",
-]

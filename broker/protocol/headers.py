@@ -1,4 +1,4 @@
-"""Request and response headers. Written by hand, because they are decoded for every request.
+"""Request headers. Written by hand, because they are decoded for every request.
 
 Request header v1 = key, version, correlation id, client id. v2, for flexible versions, adds tagged fields. The length of the client id always has two
 bytes. The response to ApiVersions always has header v0 (no tagged fields), so that clients can read it before they know the broker's versions
@@ -11,7 +11,7 @@ import struct
 from struct import Struct
 from typing import Final
 
-from broker.protocol.api_keys import APIS, NEVER_FLEXIBLE, ApiKey
+from broker.protocol.api_keys import APIS, NEVER_FLEXIBLE
 from broker.protocol.errors import ProtocolError, bad_length, malformed
 from broker.protocol.primitives import Buffer, skip_tagged_fields
 
@@ -20,7 +20,7 @@ RequestHeader = tuple[int, int, int, str | None, int]
 _KEYS: Final = max(APIS) + 1
 _FIRST_FLEXIBLE: Final = tuple(APIS[key].first_flexible_version if key in APIS else NEVER_FLEXIBLE for key in range(_KEYS))
 _LAST_VERSION: Final = tuple(APIS[key].last_version if key in APIS else -1 for key in range(_KEYS))
-_API_VERSIONS: Final = int(ApiKey.API_VERSIONS)
+
 
 # Key, version, correlation id, length of the client id.
 _fixed_part = Struct(">hhih").unpack_from
@@ -28,9 +28,6 @@ _FIXED_SIZE: Final = 10
 _without_client_id = Struct(">hhi").unpack_from
 # One Struct per usual length of a client id. It reads the bytes in one call and raises struct.error if some are missing.
 _client_ids = tuple(Struct(f"{length}s").unpack_from for length in range(65))
-
-_pack_v0 = Struct(">i").pack
-_pack_v1 = Struct(">ix").pack
 
 
 def decode_request_header(view: Buffer) -> RequestHeader:
@@ -85,10 +82,3 @@ def _decode_unknown(view: Buffer, key: int, version: int, correlation_id: int, l
         except (ProtocolError, IndexError):
             position = size
     return key, version, correlation_id, client_id, position
-
-
-def response_header(api_key: int, version: int, correlation_id: int) -> bytes:
-    """Return the response header: v1 (with an empty tag section) for flexible versions, v0 for others and for ApiVersions."""
-    if api_key != _API_VERSIONS and 0 <= api_key < _KEYS and version >= _FIRST_FLEXIBLE[api_key]:
-        return _pack_v1(correlation_id)
-    return _pack_v0(correlation_id)

@@ -55,50 +55,10 @@ def read_string_length(buffer: Buffer, position: int) -> tuple[int, int]:
     return value, position
 
 
-def read_varint(buffer: Buffer, position: int) -> tuple[int, int]:
-    """Decode a zigzag varint of 32 bits."""
-    value, position = read_uvarint(buffer, position)
-    return (value >> 1) ^ -(value & 1), position
-
-
-def read_varlong(buffer: Buffer, position: int) -> tuple[int, int]:
-    """Decode a zigzag varint of 64 bits."""
-    value = 0
-    shift = 0
-    while True:
-        byte = buffer[position]
-        position += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            break
-        shift += 7
-        if shift > 63:
-            raise ProtocolError(f"a varlong before byte {position} is longer than ten bytes")
-    if value >> 64:
-        raise ProtocolError(f"a varlong before byte {position} is larger than 64 bits")
-    return (value >> 1) ^ -(value & 1), position
-
-
 def write_uvarint(out: bytearray, value: int) -> None:
     """Append `value` (0 ≤ value < 2³²) as unsigned LEB128. Raises ValueError outside this range."""
     if not 0 <= value <= 0xFFFF_FFFF:
         raise ValueError(f"{value} does not fit an unsigned varint of 32 bits")
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-
-
-def write_varint(out: bytearray, value: int) -> None:
-    """Append `value` (32 bits, signed) as a zigzag varint."""
-    write_uvarint(out, (value << 1) ^ (value >> 31))
-
-
-def write_varlong(out: bytearray, value: int) -> None:
-    """Append `value` (64 bits, signed) as a zigzag varint. Raises ValueError if it does not fit."""
-    value = (value << 1) ^ (value >> 63)
-    if value >> 64:
-        raise ValueError("the value does not fit a varlong of 64 bits")
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
         value >>= 7

@@ -106,19 +106,6 @@ def in_unit_of_topics(name: str, value: SettingValue) -> SettingValue:
     return value
 
 
-def topic_config(overrides: Mapping[str, str], settings: Mapping[str, object]) -> dict[str, SettingValue]:
-    """Typed values of all settings of one topic. Precedence: `overrides`, the broker's `settings`, built-in default.
-
-    Unknown overrides, written by a later version, are ignored. Raises KafkaError for a stored value that is not valid.
-    """
-    values = {name: topic_default(definition, settings)[0] for name, definition in TOPIC_SETTINGS.items()}
-    for name, text in overrides.items():
-        definition = TOPIC_SETTINGS.get(name)
-        if definition is not None:
-            values[name] = parse(definition, text)
-    return values
-
-
 def without_effect(configs: Mapping[str, str], definitions: Mapping[str, SettingDefinition]) -> list[str]:
     """The settings in `configs` that are known but not implemented."""
     found = []
@@ -147,7 +134,6 @@ __all__ = [
     "in_unit_of_topics",
     "int_setting",
     "parse",
-    "topic_config",
     "topic_default",
     "unknown_setting",
     "validate_broker_config",

@@ -14,7 +14,7 @@ from broker.metadata.builder import DEFAULT_BROKER
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import ACLS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
-from broker.metadata.operations.topics import OperationBase
+from broker.metadata.operations.operation import OperationBase
 from broker.security.acls import (
     ANONYMOUS,
     CLUSTER_NAME,

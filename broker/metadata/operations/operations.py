@@ -16,19 +16,11 @@ from broker.metadata.levels import ACLS, RANGES, TRASH
 from broker.metadata.operations.acls import CreateAcls, DeleteAcls
 from broker.metadata.operations.acls import check_settings as check_acl_settings
 from broker.metadata.operations.draft import Draft, OperationResult
+from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
-from broker.metadata.operations.topics import (
-    ConfirmDeletion,
-    CreatePartitions,
-    CreateTopics,
-    DeleteTopics,
-    NewTopic,
-    OperationBase,
-    PartitionsSpec,
-    TopicKey,
-)
+from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions, CreateTopics, DeleteTopics, NewTopic, PartitionsSpec, TopicKey
 from broker.metadata.operations.trash import EmptyTrash, RestoreTopic
 from broker.metadata.operations.users import AlterCredentials
 from broker.settings.broker import AUTHORIZER, KEEP_DELETED

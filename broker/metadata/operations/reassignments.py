@@ -15,7 +15,8 @@ from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
-from broker.metadata.operations.topics import OperationBase, TopicKey
+from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.topics import TopicKey
 from broker.metadata.planning.assignment import check_manual_replicas
 from raft.core.replica_id import generation_of
 from wal.entry import GroupId
@@ -120,11 +121,3 @@ def set_target_replicas(draft: Draft, topic: TopicImage, partition: PartitionIma
     original = before if set(before) != set(replicas) else ()
     draft.add(r.ReplicasAssigned(topic.topic_id, partition.partition, replicas, original, leaving))
     draft.reset_load()
-
-
-__all__ = [
-    "AlterReassignments",
-    "ConfirmRemovals",
-    "Reassignment",
-    "SettleReassignment",
-]

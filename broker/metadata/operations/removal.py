@@ -5,7 +5,7 @@ from __future__ import annotations
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.operations.draft import Draft, OperationResult
-from broker.metadata.operations.topics import OperationBase
+from broker.metadata.operations.operation import OperationBase
 
 
 class UnregisterBroker(OperationBase, frozen=True, omit_defaults=True):

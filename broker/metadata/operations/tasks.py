@@ -13,9 +13,9 @@ from broker.metadata.builder import task_record
 from broker.metadata.image import TaskImage
 from broker.metadata.levels import TASKS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
+from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.reassignments import set_target_replicas
 from broker.metadata.operations.removal import UnregisterBroker
-from broker.metadata.operations.topics import OperationBase
 from broker.metadata.planning.assignment import check_manual_replicas
 from broker.metadata.tasks import (
     AT_A_TIME,
@@ -203,6 +203,3 @@ class CancelTask(OperationBase, frozen=True, omit_defaults=True):
         except KafkaError:
             return False
         return True
-
-
-__all__ = ["BeginMoves", "CancelTask", "EndTask", "LimitTask", "StartTask"]

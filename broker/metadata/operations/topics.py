@@ -250,15 +250,3 @@ class CreatePartitions(OperationBase, frozen=True, omit_defaults=True):
         for replicas in spec.assignments:
             draft.load.add(replicas)
         return list(spec.assignments)
-
-
-__all__ = [
-    "ConfirmDeletion",
-    "CreatePartitions",
-    "CreateTopics",
-    "DeleteTopics",
-    "NewTopic",
-    "OperationBase",
-    "PartitionsSpec",
-    "TopicKey",
-]

@@ -6,7 +6,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.levels import CREDENTIALS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
-from broker.metadata.operations.topics import OperationBase
+from broker.metadata.operations.operation import OperationBase
 from broker.security.credentials import HASHES, ITERATIONS, ITERATIONS_MAX, KEY_BYTES, Credential
 
 USERS_MAX = 10_000

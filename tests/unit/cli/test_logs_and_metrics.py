@@ -124,17 +124,9 @@ def test_histograms_agree_with_a_simple_count(values):
     ]
     assert histogram.count == len(values)
     assert histogram.total == pytest.approx(sum(values))
-    quantiles = [histogram.quantile(share / 10) for share in range(11)]
-    assert quantiles == sorted(quantiles)
-    assert quantiles[-1] <= 100
 
 
-def test_quantiles_interpolate_within_a_bucket():
-    histogram = Histogram((10, 20))
-    for _ in range(10):
-        histogram.observe(15)
-    assert histogram.quantile(0.5) == 15
-    assert Histogram((1,)).quantile(0.5) == 0
+def test_bounds_of_a_histogram_must_ascend():
     with pytest.raises(ValueError, match="ascend"):
         Histogram((2, 1))
 

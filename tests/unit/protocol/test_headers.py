@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from struct import pack
 
 import pytest
@@ -10,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.protocol.api_header import RequestHeader as KafkaRequestHeader
 
-from broker.protocol.api_keys import APIS, NEVER_FLEXIBLE
+from broker.protocol.api_keys import APIS
 from broker.protocol.errors import ProtocolError
-from broker.protocol.headers import decode_request_header, response_header
+from broker.protocol.headers import decode_request_header
 
 int32 = st.integers(-(2**31), 2**31 - 1)
 known = st.sampled_from(sorted(APIS)).flatmap(lambda key: st.tuples(st.just(key), st.integers(0, APIS[key].last_version)))
@@ -36,7 +35,7 @@ def test_header_versions_match_kio():
         for version in schema_name_map[name]:
             request, response = load_request_schema(key, version), load_response_schema(key, version)
             assert (version >= APIS[key].first_flexible_version) == (int(request.__header_schema__.__version__) == 2)
-            assert len(response_header(key, version, 1)) == (5 if int(response.__header_schema__.__version__) == 1 else 4)
+            assert (key != 18 and version >= APIS[key].first_flexible_version) == (int(response.__header_schema__.__version__) == 1)
 
 
 def test_tagged_fields_of_the_header_are_skipped():
@@ -81,17 +80,3 @@ def test_every_truncation_of_a_flexible_header_is_refused():
     for length in range(len(frame)):
         with pytest.raises(ProtocolError):
             decode_request_header(frame[:length])
-
-
-def test_response_headers():
-    assert response_header(3, 8, 7) == pack(">i", 7)
-    assert response_header(3, 9, 7) == pack(">ix", 7)
-    assert response_header(18, 4, -1) == pack(">i", -1)
-    assert response_header(999, 3, 7) == pack(">i", 7)
-    assert all(len(response_header(key, NEVER_FLEXIBLE - 1, 0)) == 4 for key in (17, 18, 47))
-
-
-def test_kafka_python_reads_our_response_header():
-    from kafka.protocol.api_header import ResponseHeader
-
-    assert ResponseHeader.decode(io.BytesIO(response_header(3, 9, 77)), flexible=True).correlation_id == 77

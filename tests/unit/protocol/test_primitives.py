@@ -20,26 +20,10 @@ def test_uvarint(value, before):
     assert len(out) - len(before) == max(1, (value.bit_length() + 6) // 7)
 
 
-@given(st.integers(-(2**31), 2**31 - 1))
-def test_varint(value):
-    out = bytearray()
-    p.write_varint(out, value)
-    assert p.read_varint(memoryview(out), 0) == (value, len(out))
-
-
-@given(st.integers(-(2**63), 2**63 - 1))
-def test_varlong(value):
-    out = bytearray()
-    p.write_varlong(out, value)
-    assert p.read_varlong(out, 0) == (value, len(out))
-
-
 def test_known_varints():
     """Values of the Protocol Buffers documentation, which Kafka's varints follow."""
     for value, encoded in ((0, b"\x00"), (1, b"\x01"), (300, b"\xac\x02"), (2**32 - 1, b"\xff\xff\xff\xff\x0f")):
         assert p.read_uvarint(encoded, 0) == (value, len(encoded))
-    for value, encoded in ((0, b"\x00"), (-1, b"\x01"), (1, b"\x02"), (2147483647, b"\xfe\xff\xff\xff\x0f"), (-2147483648, b"\xff\xff\xff\xff\x0f")):
-        assert p.read_varint(encoded, 0) == (value, len(encoded))
 
 
 @pytest.mark.parametrize("encoded", [b"\xff\xff\xff\xff\x1f", b"\x80\x80\x80\x80\x10", b"\xff" * 5 + b"\x01", b"\x80" * 1000])
@@ -48,28 +32,15 @@ def test_uvarint_overflow(encoded):
         p.read_uvarint(encoded, 0)
 
 
-@pytest.mark.parametrize("encoded", [b"\xff" * 9 + b"\x03", b"\x80" * 10 + b"\x01", b"\x80" * 1000])
-def test_varlong_overflow(encoded):
-    with pytest.raises(ProtocolError):
-        p.read_varlong(encoded, 0)
-
-
 def test_truncated_varint():
-    for read in (p.read_uvarint, p.read_varint, p.read_varlong):
-        with pytest.raises(IndexError):
-            read(b"\x80\x80", 0)
+    with pytest.raises(IndexError):
+        p.read_uvarint(b"\x80\x80", 0)
 
 
 def test_out_of_range_values_are_not_written():
     for value in (-1, 2**32):
         with pytest.raises(ValueError):
             p.write_uvarint(bytearray(), value)
-    for value in (2**31, -(2**31) - 1):
-        with pytest.raises(ValueError):
-            p.write_varint(bytearray(), value)
-    for value in (2**63, -(2**63) - 1):
-        with pytest.raises(ValueError):
-            p.write_varlong(bytearray(), value)
     with pytest.raises(ValueError):
         p.pack_uuids([b"short"])
 

@@ -14,7 +14,6 @@ from broker.settings import (
     format_value,
     int_setting,
     parse,
-    topic_config,
     topic_default,
     validate_broker_config,
     validate_topic_config,
@@ -41,9 +40,9 @@ def test_integer_settings_have_the_default_of_their_definition():
 
 
 def test_topic_settings_agree_with_their_broker_settings():
-    inherited = topic_config({}, broker_settings({}))
+    settings = broker_settings({})
     for name, definition in TOPIC_SETTINGS.items():
-        assert inherited[name] == definition.default_value, name
+        assert topic_default(definition, settings)[0] == definition.default_value, name
         for synonym in definition.synonyms:
             assert BROKER_SETTINGS[synonym].acts == definition.acts, synonym
 
@@ -116,12 +115,7 @@ def test_topic_default_comes_from_the_first_broker_setting_that_is_set():
     assert topic_default(retention, broker_settings({"log.retention.hours": "-1"})) == (-1, "log.retention.hours")
     assert topic_default(retention, {}) == (604_800_000, "")
     settings = broker_settings({"message.max.bytes": "2000"})
-    assert topic_config({}, settings)["max.message.bytes"] == 2000
-    assert topic_config({"max.message.bytes": "3000"}, settings)["max.message.bytes"] == 3000
-
-
-def test_unknown_overrides_of_a_topic_are_ignored():
-    assert "setting.of.tomorrow" not in topic_config({"setting.of.tomorrow": "1"}, broker_settings({}))
+    assert topic_default(TOPIC_SETTINGS["max.message.bytes"], settings) == (2000, "message.max.bytes")
 
 
 def test_broker_settings_are_typed_and_unknown_ones_refused():
