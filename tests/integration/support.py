@@ -13,6 +13,7 @@ from typing import Any
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ElectionType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from broker.protocol._generated import alter_partition_reassignments as moves
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -57,6 +58,22 @@ def lead_again(cluster: ProcessCluster, topic: str, node: int, seconds: float = 
             return cluster.partition_leader(topic) == node and not wire.earliest(topic)[0]
 
     wait_until(f"node {node} to lead {topic} again", leads, seconds)
+
+
+def reassign(cluster: ProcessCluster, topic: str, replicas: dict[int, list[int]]) -> None:
+    """Set the replicas of partitions, and wait until every running node names them in this order."""
+    places = [moves.ReassignablePartition(partition_index=index, replicas=nodes) for index, nodes in replicas.items()]
+    request = moves.AlterPartitionReassignmentsRequest(topics=[moves.ReassignableTopic(name=topic, partitions=places)])
+    running = [node for node in cluster.nodes.values() if node.running]
+    with Wire(running[0].kafka, 30) as wire:
+        answer = wire.send(request, moves.AlterPartitionReassignmentsResponse, 0)
+
+    def known(node: NodeProcess) -> bool:
+        with Wire(node.kafka) as wire:
+            found = {one.partition_index: list(one.replica_nodes) for one in wire.topic(topic).partitions}
+        return all(found[index] == nodes for index, nodes in replicas.items())
+
+    wait_until(f"the new replicas of {topic}, after {answer}", lambda: all(map(known, running)))
 
 
 def run_program(cluster: ProcessCluster, *command: str, text: str = "", seconds: float = 60.0) -> str:

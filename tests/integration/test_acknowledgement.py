@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import statistics
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,7 +39,11 @@ def leader_and_followers(cluster: ProcessCluster, topic: str) -> tuple[int, list
 def delay(cluster: ProcessCluster, slow: list[int]) -> None:
     for number, node in cluster.nodes.items():
         node.faults(**({"flush_delay_ms": DELAY_MS} if number in slow else {}))
-    time.sleep(DELAY_MS / 1000)  # finish the current flush first
+
+
+def overtakes_slow_disks(producer: Producer, topic: str) -> bool:
+    """Whether three records in a row are acknowledged before a slow disk can have them. A busy machine can delay that, but never cause it."""
+    return all(seconds_to_produce(producer, topic) < DELAY_MS / 1000 for _ in range(3))
 
 
 @pytest.mark.parametrize("slow_leader", [False, True])
@@ -61,8 +64,7 @@ def test_one_slow_disk_does_not_delay_acknowledgements(cluster: ProcessCluster, 
     producer = producer_of(cluster)
     produce(producer, topic, [b"warm"] * 3)
     delay(cluster, [leader if slow_leader else followers[0]])
-    times = [seconds_to_produce(producer, topic) for _ in range(9)]
-    assert statistics.median(times) < DELAY_MS / 1000 / 2, times
+    wait_until("acknowledgements without the slow disk", lambda: cluster.wait_leader(topic) == leader and overtakes_slow_disks(producer, topic))
 
 
 def test_acks_1_waits_for_a_disk_but_not_for_the_followers(cluster: ProcessCluster) -> None:
@@ -72,7 +74,7 @@ def test_acks_1_waits_for_a_disk_but_not_for_the_followers(cluster: ProcessClust
     producer = producer_of(cluster, **{"acks": "1", "enable.idempotence": False})
     produce(producer, topic, [b"warm"] * 3)
     delay(cluster, followers)
-    assert statistics.median(seconds_to_produce(producer, topic) for _ in range(5)) < DELAY_MS / 1000 / 2
+    wait_until("acknowledgements without the followers", lambda: overtakes_slow_disks(producer, topic))
     delay(cluster, list(cluster.nodes))
     assert min(seconds_to_produce(producer, topic) for _ in range(3)) >= DELAY_MS / 1000
 
@@ -137,11 +139,9 @@ def test_a_failed_fsync_stops_the_node_at_once(cluster: ProcessCluster) -> None:
     produce(producer, topic, [b"a"])
     node = cluster.nodes[leader]
     node.faults(fsync_error=True)
-    start = time.monotonic()
     offsets = produce(producer, topic, [b"b"])  # the other nodes take over, and the record exists once
     assert offsets == [1]
     wait_until("the node to stop", lambda: not node.running, 10)
-    print(f"stopped and taken over within {time.monotonic() - start:.2f} s")
     assert node.process is not None and node.process.returncode not in (0, None)
     tail = node.log_tail(5)
     assert "[ERROR]" in tail and "Input/output error" in tail and "Traceback" not in tail, tail

@@ -56,11 +56,14 @@ def produce_error(answer: bytes) -> int:
 )
 def test_garbage_closes_the_connection_with_one_log_line(single: ProcessCluster, data: bytes, why: str) -> None:
     node = single.nodes[1]
-    time.sleep(1.1)  # these log lines are limited per second
     before = node.log.read_text().splitlines()
     assert exchange(single, data) == b""
-    wait_until("a log line", lambda: len(node.log.read_text().splitlines()) > len(before), 5)
-    lines = [line for line in node.log.read_text().splitlines()[len(before) :] if "event loop paused" not in line]
+
+    def warnings() -> list[str]:
+        return [line for line in node.log.read_text().splitlines()[len(before) :] if "event loop paused" not in line and "[INFO]" not in line]
+
+    wait_until("a log line", warnings)
+    lines = warnings()
     assert len(lines) == 1 and "[WARN]" in lines[0] and why in lines[0], lines
 
 

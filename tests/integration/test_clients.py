@@ -14,6 +14,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from chronik.testing import Cluster
+from tests.processes import wait_until
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 MEGABYTE = 1_000_000
@@ -176,9 +177,7 @@ def test_topics_are_created_automatically_and_deleted(cluster: Cluster, admin: A
     with pytest.raises(KafkaException, match="already exists"):
         make_topic(admin, "by-itself")
     admin.delete_topics(["by-itself"])["by-itself"].result(30)
-    deadline = time.monotonic() + 20
-    while "by-itself" in admin.list_topics(timeout=10).topics and time.monotonic() < deadline:
-        time.sleep(0.1)
+    wait_until("the topic to be gone", lambda: "by-itself" not in admin.list_topics(timeout=10).topics)
     make_topic(admin, "by-itself", 2)
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "x"})
     assert consumer.get_watermark_offsets(TopicPartition("by-itself", 0), 20) == (0, 0)
@@ -187,11 +186,8 @@ def test_topics_are_created_automatically_and_deleted(cluster: Cluster, admin: A
 
 def test_leaders_of_a_topic_are_spread_over_all_nodes(cluster: Cluster, admin: AdminClient) -> None:
     topic = make_topic(admin, "spread", 6)
-    deadline = time.monotonic() + 30
-    leaders: list[int] = []
-    while time.monotonic() < deadline:
-        leaders = sorted(p.leader for p in admin.list_topics(topic, timeout=10).topics[topic].partitions.values())
-        if leaders == [1, 1, 2, 2, 3, 3]:
-            break
-        time.sleep(0.2)
-    assert leaders == [1, 1, 2, 2, 3, 3]
+
+    def leaders() -> list[int]:
+        return sorted(p.leader for p in admin.list_topics(topic, timeout=10).topics[topic].partitions.values())
+
+    wait_until("two leaders on each node", lambda: leaders() == [1, 1, 2, 2, 3, 3])

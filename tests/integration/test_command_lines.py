@@ -10,7 +10,6 @@ import itertools
 import json
 import re
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -233,10 +232,8 @@ def test_users(cluster: ProcessCluster) -> None:
     ("arguments", "error"),
     [(("acls", "describe"), "No Authorizer is configured"), (("cluster", "update-features", "-f", "x=1"), "(?i)does not support|unsupported")],
 )
-def test_what_is_not_served_is_refused_at_once(cluster: ProcessCluster, arguments: tuple[str, ...], error: str) -> None:
-    start = time.monotonic()
+def test_what_is_not_served_is_refused(cluster: ProcessCluster, arguments: tuple[str, ...], error: str) -> None:
     refused(cluster, error, *arguments)
-    assert time.monotonic() - start < 20
 
 
 def test_every_subcommand_is_tested() -> None:

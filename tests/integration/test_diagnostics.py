@@ -100,13 +100,21 @@ def test_a_group_that_goes_back_is_rewound(cluster: ProcessCluster) -> None:
     assert "back" in [one["group"] for one in ask("lag", "--problems")]
 
 
-def test_the_time_of_requests_is_broken_down(cluster: ProcessCluster) -> None:
-    leader = cluster.wait_leader("orders", 0)
-    rows = ask("latency-breakdown", "--node", str(leader))
+def test_the_time_of_requests_is_broken_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a single node, because a request spends no time in `fsync` if two followers are faster than the disk of the leader."""
+    with ProcessCluster(tmp_path, 1) as single:
+        produce(producer_of(single), make_topic(single, "orders", replicas=1), [b"x"])
+        monkeypatch.setenv("CHRONIKCTL_ADMIN", f"127.0.0.1:{single.nodes[1].admin}")
+        rows = ask("latency-breakdown", "--node", "1")
     produced = {one["phase"]: one for one in rows if one["api"] == "Produce"}
     assert list(produced) == ["queue", "decode", "append", "fsync", "replicate", "respond", "in all"]
     assert 97 <= sum(one["share_percent"] for phase, one in produced.items() if phase != "in all") <= 103
     assert produced["fsync"]["p50_ms"] > 0 and produced["in all"]["p50_ms"] > 0
+
+
+def test_the_requests_to_all_nodes_are_broken_down_together() -> None:
+    (whole,) = (one for one in ask("latency-breakdown") if (one["api"], one["phase"]) == ("Produce", "in all"))
+    assert whole["p50_ms"] > 0
 
 
 def test_one_request_is_followed_to_all_replicas(cluster: ProcessCluster) -> None:

@@ -14,9 +14,8 @@ from collections.abc import Iterator
 import pytest
 
 from broker.errors import ErrorCode
-from broker.protocol._generated import alter_partition_reassignments as reassign
 from broker.protocol._generated import create_topics, elect_leaders
-from tests.integration.support import wait_known
+from tests.integration.support import reassign, wait_known
 from tests.processes import ProcessCluster
 from tests.wire import Wire
 
@@ -127,20 +126,14 @@ def test_leaders_that_move(cluster: ProcessCluster) -> None:
     def move_leaders() -> None:
         with Wire(cluster.nodes[1].kafka, 30) as wire:
             for turn in range(1, 7):
-                places = [
-                    reassign.ReassignablePartition(partition_index=index, replicas=[(index + turn + k) % 3 + 1 for k in range(3)])
-                    for index in range(PARTITIONS)
-                ]
-                topics = [reassign.ReassignableTopic(name="moving", partitions=places)]
-                wire.send(reassign.AlterPartitionReassignmentsRequest(topics=topics), reassign.AlterPartitionReassignmentsResponse, 0)
-                time.sleep(0.3)
+                reassign(cluster, "moving", {index: [(index + turn + k) % 3 + 1 for k in range(3)] for index in range(PARTITIONS)})
                 asked = [elect_leaders.TopicPartitions(topic="moving", partitions=list(range(PARTITIONS)))]
                 answer = wire.send(
                     elect_leaders.ElectLeadersRequest(topic_partitions=asked, timeout_ms=10_000), elect_leaders.ElectLeadersResponse, 2
                 )
                 for found in answer.replica_election_results[0].partition_result:
                     moved["ElectLeaders", ErrorCode(found.error_code).name] += 1
-                time.sleep(0.2)
+                wait_known(cluster, "moving")
 
     def move() -> None:
         try:

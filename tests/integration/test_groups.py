@@ -249,7 +249,7 @@ def test_no_commit_is_lost_and_none_goes_back(cluster: ProcessCluster, admin: Ad
     watcher = threading.Thread(target=look, daemon=True)
     watcher.start()
     kills, offset, deadline = 0, 0, time.monotonic() + 120
-    down: tuple[Any, float] | None = None
+    down: tuple[Any, int] | None = None
     while (kills < 3 or offset < 600) and time.monotonic() < deadline:
         offset += 1
         while time.monotonic() < deadline:
@@ -260,7 +260,7 @@ def test_no_commit_is_lost_and_none_goes_back(cluster: ProcessCluster, admin: Ad
                 break
             except KafkaException as error:
                 assert error.args[0].retriable() or error.args[0].code() in RETRIED, error
-        if down is not None and time.monotonic() > down[1]:
+        if down is not None and offset >= down[1]:
             down[0].start()
             cluster.wait_ready()
             down = None
@@ -268,7 +268,7 @@ def test_no_commit_is_lost_and_none_goes_back(cluster: ProcessCluster, admin: Ad
             kills += 1
             victim = cluster.nodes[coordinator(cluster, "steady")]
             victim.kill()
-            down = (victim, time.monotonic() + 2)
+            down = (victim, offset + 75)
     stop.set()
     watcher.join(10)
     writer.close()

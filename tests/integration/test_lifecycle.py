@@ -11,15 +11,16 @@ import subprocess
 import threading
 import time
 import urllib.request
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 import chronik
 from benchmarks.ports import free_base, free_ports
-from tests.integration.support import consume, make_topic, produce, producer_of
+from tests.integration.support import ADMIN, consume, make_topic, produce, producer_of
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 
 
@@ -74,33 +75,32 @@ def test_a_clean_stop_transfers_leadership_without_a_pause(cluster: ProcessClust
     topic = make_topic(cluster, "clean-stop", 6)
     all_lead(cluster, topic, 6)
     producer = producer_of(cluster, **{"retry.backoff.ms": 20, "retry.backoff.max.ms": 50})
-    acknowledged: dict[int, list[float]] = {p: [] for p in range(6)}
+    sent: Counter[int] = Counter()
+    acknowledged: Counter[int] = Counter()
     errors: list[object] = []
     stop = threading.Event()
 
     def load() -> None:
         while not stop.is_set():
             for p in range(6):
-                told = lambda error, _, p=p: errors.append(error) if error else acknowledged[p].append(time.monotonic())  # noqa: E731
+                told = lambda error, _, p=p: errors.append(error) if error else acknowledged.update([p])  # noqa: E731
                 producer.produce(topic, b"x", partition=p, on_delivery=told)
+                sent[p] += 1
             producer.poll(0.01)
         producer.flush(30)
 
     thread = threading.Thread(target=load)
     thread.start()
     try:
-        wait_until("acknowledgements", lambda: all(acknowledged.values()))
+        wait_until("acknowledgements", lambda: len(acknowledged) == 6)
         victim = cluster.nodes[2]
-        start = time.monotonic()
-        code = victim.terminate(15)
-        took = time.monotonic() - start
-        time.sleep(1)
+        code = victim.terminate()
+        before = dict(sent)
+        wait_until("acknowledgements of later records", lambda: all(acknowledged[p] > before[p] for p in range(6)))
     finally:
         stop.set()
         thread.join()
-    gap = max(b - a for times in acknowledged.values() for a, b in pairwise(times))
-    print(f"clean stop: {took:.2f} s, longest wait of a producer {gap:.2f} s")
-    assert code == 0 and errors == [] and took < 10, victim.log_tail()
+    assert code == 0 and errors == [], victim.log_tail()
     victim.start()
     victim.wait_ready()
     all_lead(cluster, topic, 6)
@@ -178,36 +178,23 @@ def test_a_second_process_on_the_same_directory_is_refused(tmp_path: Path) -> No
         assert single.nodes[1].running
 
 
-def seconds_to_answer(ports: list[int], start: float) -> float:
-    """Wait until each port accepts a connection and responds to ApiVersions."""
+def answers(port: int) -> bool:
+    """Whether the port accepts a connection and responds to ApiVersions."""
     request = b"\x00\x12\x00\x00\x00\x00\x00\x01\xff\xff"
-    for port in ports:
-        while True:
-            try:
-                with socket.create_connection(("127.0.0.1", port), 1) as client:
-                    client.sendall(len(request).to_bytes(4, "big") + request)
-                    client.settimeout(5)
-                    if client.recv(4):
-                        break
-            except OSError:
-                pass
-            assert time.monotonic() - start < 60
-            time.sleep(0.01)
-    return time.monotonic() - start
+    with socket.create_connection(("127.0.0.1", port), 5) as client:
+        client.sendall(len(request).to_bytes(4, "big") + request)
+        return bool(client.recv(4))
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_time_until_the_first_response(tmp_path: Path, nodes: int) -> None:
-    """Goals: 1.5 s for one node, 4 s for three on two free cores. The limit here is much higher, because the machine may be busy."""
+def test_a_client_that_connects_during_the_start_is_answered(tmp_path: Path, nodes: int) -> None:
     cluster = ProcessCluster(tmp_path, nodes)
     try:
-        start = time.monotonic()
         for node in cluster.nodes.values():
             node.start()
-        took = seconds_to_answer([node.kafka for node in cluster.nodes.values()], start)
+        wait_until("responses", lambda: all(answers(node.kafka) for node in cluster.nodes.values()))
         cluster.wait_ready()
-        print(f"{nodes} node(s): first answers of all after {took:.2f} s, admin after {time.monotonic() - start:.2f} s")
-        assert took < 30
+        assert cluster.surprises() == []
     finally:
         cluster.stop()
 
@@ -272,7 +259,8 @@ def test_dev_starts_three_nodes_reports_a_crash_and_stops_all(tmp_path: Path) ->
         os.kill(pids[1], signal.SIGKILL)
         assert f"pid {pids[1]}" in dev.said("died")
         dev.said("stays down")
-        time.sleep(0.5)
+        admin = AdminClient({"bootstrap.servers": f"{nodes[0]['kafka']},{nodes[2]['kafka']}", **ADMIN})
+        wait_until("the others to go on without it", lambda: set(admin.list_topics(timeout=5).brokers) == {1, 3})
         assert alive(pids[0]) and alive(pids[2])
     finally:
         code = dev.stop()

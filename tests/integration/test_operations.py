@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.metadata.planning.reconciler import REBALANCE_AFTER_MS
-from tests.integration.support import consume, make_topic, producer_of
+from tests.integration.support import ADMIN, consume, make_topic, producer_of, reassign, wait_known
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 post = NodeProcess.post
@@ -21,6 +21,14 @@ post = NodeProcess.post
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with ProcessCluster(tmp_path_factory.mktemp("operations"), 4) as running:
         make_topic(running, "orders", 6)
+        yield running
+        assert running.surprises() == []
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    """For a test that leaves nodes dead."""
+    with ProcessCluster(tmp_path) as running:
         yield running
         assert running.surprises() == []
 
@@ -55,12 +63,17 @@ def test_leadership_of_the_metadata_and_of_a_partition_moves_to_the_named_node(c
 
 
 def test_a_node_gives_away_everything_that_it_leads_and_does_not_get_it_back_at_once(cluster: ProcessCluster) -> None:
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
+    admin.create_topics([NewTopic("placed", 2, replica_assignment=[[2, 1, 3], [1, 2, 3]])])["placed"].result(60)
+    wait_known(cluster, "placed")
+    cluster.wait_leader("placed", 0, node=2)
+    cluster.wait_leader("placed", 1, node=1)
     wait_until_in_sync(cluster)
-    assert led_by(cluster, 2)
     code, body = post(cluster.nodes[3], "/admin/cluster/transfer-leader", from_node_id=2)
     assert (code, body["failed"]) == (200, []) and body["moved"]
     wait_until("all nodes to know the new leaders", lambda: led_by(cluster, 2) == [])
-    time.sleep(REBALANCE_AFTER_MS / 1000 + 2)
+    reassign(cluster, "placed", {1: [2, 1, 3]})
+    cluster.wait_leader("placed", 1, node=2)  # the others have been away from their preferred leader for longer than this one
     # Partitions of earlier transfers may return: a new leader of the metadata does not know of them.
     assert {(row["topic"], row["partition"]) for row in body["moved"]}.isdisjoint(led_by(cluster, 2))
 
@@ -122,7 +135,10 @@ def sum_of(cluster: ProcessCluster, partition: int) -> int:
     return int(high - low)
 
 
-def test_a_stopped_node_is_removed_and_a_running_one_is_not(cluster: ProcessCluster) -> None:
+def test_a_stopped_node_is_removed_and_a_running_one_is_not(own_cluster: ProcessCluster) -> None:
+    cluster = own_cluster
+    make_topic(cluster, "orders", 6)
+    wait_until_in_sync(cluster)
     one, gone = cluster.nodes[1], cluster.nodes[3]
     code, body = post(one, "/admin/cluster/remove", node_id=3)
     assert (code, body["error"]) == (409, "node_running")
@@ -135,9 +151,10 @@ def test_a_stopped_node_is_removed_and_a_running_one_is_not(cluster: ProcessClus
     assert (code, body["error"]) == (409, "not_joined") and "ConnectionRefused" in body["message"] and "seed_nodes" in body["hint"]
 
 
-def test_without_a_quorum_changes_are_refused_with_the_count(cluster: ProcessCluster) -> None:
-    cluster.nodes[2].kill()
-    one = cluster.nodes[1]
-    wait_until("the lost quorum", lambda: "quorum not reached" in one.get("/health")[1])
+def test_without_a_quorum_changes_are_refused_with_the_count(own_cluster: ProcessCluster) -> None:
+    one, *others = own_cluster.nodes.values()
+    for node in others:
+        node.kill()
+    wait_until("the lost quorum", lambda: "quorum not reached: got 1/" in one.get("/health")[1])
     code, body = post(one, "/admin/cluster/remove", node_id=2)
     assert (code, body["error"]) == (503, "no_leader") and body["message"].startswith("quorum not reached: got 1/")

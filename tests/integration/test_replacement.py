@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +36,6 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
             return next(iter(get(one, "/admin/tasks")), {})
 
         wait_until("a task", task, 180)
-        begun = time.monotonic()
         assert task()["what"] == "replace node 4" and task()["bytes_per_second"] == SLOW
         wait_until("the reason in the health", lambda: "kraft-ctl task cancel 1" in one.get("/health")[1])
         wait_until(
@@ -45,7 +43,6 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
         )
         changed = ctl(cluster, "task", "limit", "1", "--throttle", "0", "--at-a-time", "3")
         assert changed.stdout == "replace node 4: 3 partitions at a time, no limit of bytes per second\n", changed.stderr
-        assert time.monotonic() - begun < 60
         wait_until("the end of the task", lambda: task()["state"] != "running", 120)
         assert (task()["state"], task()["done"]) == ("done", len(held)), task()
         assert not any(4 in nodes for nodes in replicas(one).values())

@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import math
 import threading
-import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -404,7 +403,7 @@ class Stage:
             node = self.cluster.wait_leader(topic, 0)
             if node not in victims:
                 victims.append(node)
-        for number, node in enumerate(victims):
+        for node in victims:
             victim = self.cluster.nodes[node]
             before = {scene.name: scene.progress for scene in scenes}
             victim.kill()
@@ -413,8 +412,6 @@ class Stage:
                 self._wait_progress(scene, before[scene.name])
             victim.start()
             self.cluster.wait_ready()
-            if number + 1 < len(victims):
-                time.sleep(0.3)
 
     @staticmethod
     def _wait_progress(scene: Scene, before: int) -> None:

@@ -125,10 +125,15 @@ class KafkaPythonReader:
         self.consumer.seek(self._place(partition), offset)
 
     def offsets_for_time(self, timestamp_ms: int) -> dict[int, int | None]:
+        def look_up(place: TopicPartition) -> Any:
+            # After NOT_LEADER_OR_FOLLOWER the library asks the same node until its timeout, and never for metadata (kafka/consumer/fetcher.py).
+            self.consumer.topics()
+            return self.consumer.offsets_for_times({place: timestamp_ms})[place]
+
         # One request per partition: in a larger one, the library silently omits partitions without a leader.
         found: dict[int, int | None] = {}
         for place in self.consumer.assignment():
-            one = patiently(lambda p=place: self.consumer.offsets_for_times({p: timestamp_ms}))[place]
+            one = patiently(lambda p=place: look_up(p))
             found[place.partition] = None if one is None else one.offset
         return found
 

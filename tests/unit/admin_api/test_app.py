@@ -246,9 +246,10 @@ async def test_during_many_elections_the_server_is_loaded_when_it_is_needed(view
     monkeypatch.setattr(server, "POSTPONE_SECONDS", 3600)
     built, build = [], server._build
     monkeypatch.setattr(server, "_build", lambda *arguments: built.append(1) or build(*arguments))
-    view.electing, (port,) = True, free_ports(1)
+    view.electing, (port,), looks = True, free_ports(1), []
+    view.is_electing = lambda: looks.append(1) or view.electing
     starting = asyncio.ensure_future(serve(view, FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", port)))
-    await asyncio.sleep(3 * server.POSTPONE_STEP_SECONDS)
+    await until(lambda: len(looks) > 2)
     assert not built
     if client_connects:
         async with httpx.AsyncClient(timeout=60) as client:

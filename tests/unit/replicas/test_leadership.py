@@ -11,7 +11,8 @@ import pytest
 
 from broker.metadata.planning.reconciler import REBALANCE_AFTER_MS, ChangeMembers, TransferLeader
 from broker.metadata.records import PartitionSpec, TopicCreated
-from broker.replicas.leadership import ELECTIONS_FIRST_MS, POLL_S, TRANSFERS_AT_ONCE, Leadership, transfer_all
+from broker.replicas.leadership import ELECTIONS_FIRST_MS, TRANSFERS_AT_ONCE, Leadership, transfer_all
+from tests.conditions import until
 from tests.unit.metadata.support import brokers, image_of, topic_id
 from wal.entry import META_GROUP, group_id
 
@@ -47,7 +48,7 @@ class Led:
 async def test_thousands_of_leaderships_are_handed_over_some_at_a_time() -> None:
     groups: list[Any] = [Led(number) for number in range(TRANSFERS_AT_ONCE + 3)]
     task = asyncio.ensure_future(transfer_all(groups, lambda group: None if group is groups[-1] else 2))
-    await asyncio.sleep(2 * POLL_S)
+    await until(lambda: groups[0].core.transferee)
     assert sum(bool(group.core.transferee) for group in groups) == TRANSFERS_AT_ONCE
     groups[0].serving = groups[-2].serving = False
     groups[1].core.transferee = 0  # aborted

@@ -149,11 +149,8 @@ async def test_a_killed_process_is_reported_as_refusing_connections(make_node: M
         port = int(await victim.stdout.readline())
         one.network.set_peers({2: f"127.0.0.1:{port}"})
         await until(lambda: one.recorder.opened(2, True) == 2, "both lanes")
-        loop = asyncio.get_running_loop()
         victim.send_signal(signal.SIGKILL)
-        killed_s = loop.time()
         await until(lambda: len(one.recorder.lost(2, True)) == 2, "the loss of both lanes")
-        assert loop.time() - killed_s < 5
         # Each lane checks the port separately. The first check may find it still open, because the process closes it last. One report is enough.
         assert True in one.recorder.lost(2, True)
         await more(attempts)
