@@ -1,4 +1,4 @@
-"""Base of all operations on the metadata. `topic_operations` describes how they run."""
+"""Base of all operations on the metadata. `topics` describes how they run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Operations on brokers, configurations and producer ids, and the union `Operation` of all operations. `topic_operations` describes how they run."""
+"""Operations on brokers, configurations and producer ids, and the union `Operation` of all operations. `topics` describes how they run."""
 
 from __future__ import annotations
 
