@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from broker.protocol.api_table import TABLE, ApiKey
 
-__all__ = ["APIS", "NEVER_FLEXIBLE", "ApiInfo", "ApiKey", "api_name"]
+__all__ = ["APIS", "NEVER_FLEXIBLE", "ApiInfo", "ApiKey"]
 
 NEVER_FLEXIBLE: Final = 32767
 
@@ -21,9 +21,3 @@ class ApiInfo(NamedTuple):
 
 
 APIS: Final[dict[int, ApiInfo]] = {key: ApiInfo(*row) for key, row in TABLE.items()}
-
-
-def api_name(key: int) -> str:
-    """Return Kafka's name of a key, for logs and metrics; `key 123` if it is unknown."""
-    info = APIS.get(key)
-    return info.name if info is not None else f"key {key}"

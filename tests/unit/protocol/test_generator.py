@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from broker.protocol.api_keys import APIS, ApiKey, api_name
+from broker.protocol.api_keys import APIS, ApiKey
 from broker.protocol.generator import kafka_json
 from broker.protocol.generator.__main__ import FOLDER, main
 from broker.protocol.generator.catalogue import served_keys
@@ -120,4 +120,4 @@ def test_api_keys():
     assert ApiKey.PRODUCE == 0 and ApiKey.API_VERSIONS == 18 and ApiKey.OFFSET_FOR_LEADER_EPOCH == 23
     assert APIS[ApiKey.METADATA] == ("Metadata", 0, 13, 9)
     assert APIS[ApiKey.SASL_HANDSHAKE].first_flexible_version == APIS[ApiKey.OFFSET_DELETE].first_flexible_version == 32767
-    assert api_name(1) == "Fetch" and api_name(12345) == "key 12345"
+    assert APIS[1].name == "Fetch"
