@@ -7,7 +7,9 @@ compiled module would go on running old code beside its edited source.
 from __future__ import annotations
 
 import os
+import re
 import shutil
+import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -118,23 +120,47 @@ COMPILED = (
 )
 """The modules that every produce and fetch request runs through, and what they pass to each other (docs/adr/0045 says how they were chosen)."""
 
+FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
+"""Direct calls between the C files; no search for warnings in generated code."""
+RUNS_ONCE = re.compile(rb"^(?=char CPyDef_\w+__top_level__\(|int CPyExec_)", re.MULTILINE)
+"""The C functions that import a module."""
+
 
 class BuildExtensions(build_ext):
-    """Compiles several C files at a time."""
+    """Compiles several C files at a time, and optimises only where it pays (docs/adr/0045)."""
 
     def finalize_options(self) -> None:
         super().finalize_options()
         self.parallel = os.cpu_count()
 
     def build_extensions(self) -> None:
+        library, *stubs = self.extensions
+        self._precompile(library, "build/__native_chronik.h.gch", "build/__native_internal_chronik.h")
+        self._precompile(library, "build/stubs/Python.h.gch", f"{sysconfig.get_path('include')}/Python.h")
+        for stub in stubs:
+            stub.include_dirs = ["build/stubs"]
         compile_files: Callable[..., list[str]] = self.compiler.compile
+
+        def compile_file(source: str, extra_postargs: list[str], **options: Any) -> list[str]:
+            path = Path(source)
+            if path.name.startswith("__native"):
+                path.write_bytes(RUNS_ONCE.sub(b'__attribute__((optimize("O0", "wrapv"))) ', path.read_bytes()))
+            elif source in library.sources:  # mypyc's own functions: few, and called from everywhere
+                extra_postargs = [*extra_postargs, "-O2"]
+            return compile_files([source], extra_postargs=extra_postargs, **options)
 
         def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
             with ThreadPoolExecutor(self.parallel) as pool:
-                return [file for files in pool.map(lambda source: compile_files([source], **options), sources) for file in files]
+                return [file for files in pool.map(lambda source: compile_file(source, **options), sources) for file in files]
 
         self.compiler.compile = compile_in_parallel
         super().build_extensions()
+
+    def _precompile(self, library: Extension, target: str, header: str) -> None:
+        """Parse a header once for a hundred files. GCC uses the result if there is one; other compilers ignore it."""
+        Path(target).parent.mkdir(exist_ok=True)
+        includes = [f"-I{directory}" for directory in (*library.include_dirs, *self.include_dirs)]
+        subprocess.run([*self.compiler.compiler_so, *includes, *library.extra_compile_args, "-c", header, "-o", target], check=False)
 
 
 def missing() -> str:
@@ -164,11 +190,10 @@ def translate() -> list[Extension]:
     # Types of other packages and errors outside the compiled modules are the business of `make check`.
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
     files = [f"{module}.py" for module in COMPILED]
-    # -O3 takes twice the time and gives the same speed.
-    found = mypycify([*options, *files], opt_level="2", debug_level="0", multi_file=True, group_name="chronik")
+    found = mypycify([*options, *files], opt_level="1", debug_level="0", multi_file=True, group_name="chronik")
     for extension in found:
         extension.name = f"{BELOW}.{extension.name}"  # beside its source; the code inside keeps the name under which the broker imports it
-        extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden", "-fno-plt"]  # direct calls between the C files
+        extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]
     return found
 
 
