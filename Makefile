@@ -8,11 +8,13 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: setup compiled cluster test test-long test-fast test-compiled test-versions upgrade check format generate sim sim-long mutants chaos moves power-cuts damage disk-full networks soak retention commits fuzz bench bench-full conformance conformance-java conformance-admin
 
-$(STAMP): pyproject.toml constraints.txt
+$(STAMP): WANTED := -e '.[dev]'
+$(STAMP)-cluster: WANTED := -e . kafka-python
+$(STAMP) $(STAMP)-cluster: pyproject.toml constraints.txt
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is needed; set PYTHON=python3.11" if sys.version_info < (3, 11) else 0)'
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
-	touch $@
+	PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install --quiet --disable-pip-version-check $(WANTED)
+	touch $@ $(STAMP)-cluster
 
 setup: $(STAMP)
 
@@ -20,7 +22,8 @@ setup: $(STAMP)
 compiled: $(STAMP)
 	$(BIN)/python -m tests.packaging.build
 
-cluster: $(STAMP)
+# Installs only the broker, and the client that the README uses.
+cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 
 # All tests, several at a time; those with real nodes last, because their clients leave threads behind. They mostly wait, each for half a core, so
