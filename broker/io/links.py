@@ -5,6 +5,7 @@ Errors of the transport are translated to OSError, on which callers retry.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
@@ -54,6 +55,7 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
     from raft.transport.options import NetworkConfig
     from raft.wire import NodeIdentity
 
+    drop_removed_switch()
     network = config.network
     settings = NetworkConfig(
         listen=join_address(config.raft_host, config.raft_port),
@@ -67,6 +69,14 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         **_credentials(network.tls),
     )
     return GrpcNetwork(NodeIdentity(b"", config.node_id, incarnation), settings, random, fatal)
+
+
+def drop_removed_switch() -> None:
+    """gRPC reads its switches at its first use, and prints an error for one that it no longer has (docs/adr/0041)."""
+    import grpc
+
+    if [int(part) for part in grpc.__version__.split(".")[:2]] >= [1, 86]:
+        os.environ["GRPC_EXPERIMENTS"] = os.environ.get("GRPC_EXPERIMENTS", "").replace(",-event_engine_listener", "")
 
 
 def _credentials(tls: TlsConfig | None) -> dict[str, Any]:

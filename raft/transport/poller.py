@@ -9,7 +9,9 @@ The socket must therefore not block. A byte that does not fit is not needed, bec
 
 from __future__ import annotations
 
+import logging
 import socket
+import threading
 from typing import Any
 
 import grpc
@@ -21,12 +23,16 @@ _aio: Any = grpc.aio  # its type stubs lack these functions
 
 def start_poller() -> None:
     """Call before gRPC is used in this process. Calls of `start_poller` and `stop_poller` are counted."""
+    if not hasattr(_aio, "init_grpc_aio"):  # gRPC then starts its thread itself
+        logging.getLogger("chronik_raft").warning("grpcio %s may stall on a busy node; install the version in constraints.txt", grpc.__version__)
+        return
     sockets: Any = socket
-    create = sockets.socketpair
+    create, caller = sockets.socketpair, threading.get_ident()
 
-    def create_without_blocking(*arguments: Any) -> tuple[socket.socket, socket.socket]:
-        reader, writer = create(*arguments)
-        writer.setblocking(False)
+    def create_without_blocking(*arguments: Any, **options: Any) -> tuple[socket.socket, socket.socket]:
+        reader, writer = create(*arguments, **options)
+        if threading.get_ident() == caller:
+            writer.setblocking(False)
         return reader, writer
 
     sockets.socketpair = create_without_blocking
@@ -39,4 +45,5 @@ def start_poller() -> None:
 
 def stop_poller() -> None:
     """Call when gRPC is no longer used. The thread ends after the last call."""
-    _aio.shutdown_grpc_aio()
+    if hasattr(_aio, "init_grpc_aio"):
+        _aio.shutdown_grpc_aio()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import shlex
 import shutil
 import signal
 import sys
@@ -45,7 +46,8 @@ class Profiler:
                 raise Refused("profile_running", "a profile is running", "POST /admin/profile/stop ends it")
             program = shutil.which("py-spy", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
             if program is None:
-                raise Refused("no_profiler", "py-spy is not installed", "install it where this node is installed: pip install py-spy")
+                command = shlex.join([sys.executable, "-m", "pip", "install", "py-spy"])
+                raise Refused("no_profiler", "py-spy is not installed", f"run this on the machine of the node, which needs no restart: {command}")
             self._clean_up()
             self._directory = tempfile.TemporaryDirectory(prefix="chronik-profile-")
             self._flamegraph = b""

@@ -41,3 +41,15 @@ async def test_a_profiler_that_may_not_read_our_memory_is_reported_at_once(tmp_p
     monkeypatch.setattr(profiling, "FAILS_WITHIN_S", 60)
     with pytest.raises(Refused, match="py-spy failed: Error: Permission denied"):
         await Profiler().start()
+
+
+async def test_a_missing_profiler_is_named_and_found_once_it_is_installed(tmp_path, monkeypatch):
+    profiler = Profiler()
+    with monkeypatch.context() as without, pytest.raises(Refused) as refused:
+        without.setenv("PATH", str(tmp_path))
+        without.setattr(profiling.sys, "executable", "/my env/python")
+        await profiler.start()
+    assert refused.value.hint.endswith("'/my env/python' -m pip install py-spy")
+    use(WORKS, tmp_path, monkeypatch)
+    await profiler.start()
+    assert await profiler.stop()

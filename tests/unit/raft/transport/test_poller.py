@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+from raft.transport import poller
 
 CALLS = 400
 CHECK = f"""
@@ -54,3 +59,25 @@ def turns(how: str) -> int:
 
 def test_responses_arrive_while_the_event_loop_is_busy() -> None:
     assert turns("prepared") < 20
+
+
+def test_only_the_socket_of_grpc_is_changed(monkeypatch):
+    def blocks():
+        reader, writer = socket.socketpair(family=socket.AF_UNIX)
+        with reader, writer:
+            return writer.getblocking()
+
+    seen = []
+    with ThreadPoolExecutor(1) as other:
+        monkeypatch.setattr(poller, "_aio", SimpleNamespace(init_grpc_aio=lambda: seen.extend([blocks(), other.submit(blocks).result()])))
+        poller.start_poller()
+    assert [*seen, blocks()] == [False, True, True]
+
+
+def test_a_grpc_without_the_functions_is_used_with_a_warning(monkeypatch):
+    warnings = []
+    monkeypatch.setattr(poller.logging.getLogger("chronik_raft"), "warning", lambda text, *_: warnings.append(text))
+    monkeypatch.setattr(poller, "_aio", object())
+    poller.start_poller()
+    poller.stop_poller()
+    assert len(warnings) == 1
