@@ -54,7 +54,7 @@ class LiveFeed:
         self._tasks: set[asyncio.Task[None]] = set()
         self._stopped = False
 
-    def take(self, scope: Mapping[str, Any], transport: asyncio.Transport) -> None:
+    def take(self, scope: Mapping[str, Any], head: bytes, transport: asyncio.Transport) -> None:
         """Take over a connection that asks for WebSocket."""
         try:
             if scope["path"] != PATH:
@@ -72,7 +72,7 @@ class LiveFeed:
             return
         connection = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
         transport.abort()  # closes only its own descriptor: the connection stays open, but this process no longer reads from it
-        task = asyncio.ensure_future(self._pass_on(connection, _head(scope), protocol.startswith("SASL")))
+        task = asyncio.ensure_future(self._pass_on(connection, head.decode("latin-1"), protocol.startswith("SASL")))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -152,14 +152,6 @@ def page_routes() -> APIRouter:
         return Response(text, headers={"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff"}, media_type="text/html")
 
     return routes
-
-
-def _head(scope: Mapping[str, Any]) -> str:
-    """The head of the request, as it was received."""
-    query = f"?{scope['query_string'].decode('latin-1')}" if scope["query_string"] else ""
-    lines = [f"{scope['method']} {scope['raw_path'].decode('latin-1')}{query} HTTP/1.1"]
-    lines += [f"{name.decode('latin-1')}: {value.decode('latin-1')}" for name, value in scope["headers"]]
-    return "\r\n".join([*lines, "", ""])
 
 
 def _refusal(refused: Refused) -> bytes:

@@ -13,9 +13,10 @@ import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from admin_api.local_token import SOCKET_CLIENT, LocalToken
+from admin_api.local_token import LocalToken
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,16 +30,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("chronik_server")
 
-CONNECTIONS_MAX = 64
-"""Further connections are closed at once. Health probes, Prometheus and the command line need a few."""
 HEAD_BYTES_MAX = 16 * 1024
-REQUEST_BYTES_MAX = 1024 * 1024
-"""The largest requests list thousands of partitions."""
-IDLE_SECONDS = 30.0
 STOP_SECONDS = 3.0
 POSTPONE_SECONDS, POSTPONE_STEP_SECONDS = 10.0, 0.05
-_TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than 1 MiB","hint":"divide the plan"}'
-TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n" + _TOO_LARGE
 
 
 class Handle:
@@ -79,67 +73,13 @@ def _listen(host: str, port: int, flag: str) -> socket.socket:
         raise
 
 
-def _connection_type(live: LiveFeed | None) -> type[asyncio.Protocol]:
-    from starlette.middleware.gzip import GZipMiddleware
-    from uvicorn.protocols.http.h11_impl import H11Protocol
-
-    class Connection(H11Protocol):
-        """Closes connections beyond CONNECTIONS_MAX, those that finish no request or do not read a response within IDLE_SECONDS, and those that
-        send more than REQUEST_BYTES_MAX before their response.
-        """
-
-        answered = 0
-        received_bytes = 0
-
-        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-            super().connection_made(transport)
-            if transport.get_extra_info("socket").family == socket.AF_UNIX:
-                # Never refused: otherwise clients of the port could make the supervisor kill this worker.
-                self.client, self.app = SOCKET_CLIENT, GZipMiddleware(self.config.loaded_app, compresslevel=1)
-            elif len(self.connections) > CONNECTIONS_MAX:
-                transport.abort()
-                return
-            self.loop.call_later(IDLE_SECONDS, self.check, 0)
-
-        def data_received(self, data: bytes) -> None:
-            self.received_bytes += len(data)
-            if self.received_bytes <= REQUEST_BYTES_MAX:
-                super().data_received(data)
-            elif self.cycle is None or self.cycle.response_started:
-                self.transport.abort()
-            elif not self.cycle.disconnected:
-                # The rest is discarded for a while: a client reads the response only when it has sent everything.
-                self.cycle.disconnected = True
-                self.transport.write(TOO_LARGE)
-                self.transport.write_eof()
-                self.loop.call_later(IDLE_SECONDS, self.transport.abort)
-
-        def on_response_complete(self) -> None:
-            self.answered += 1
-            self.received_bytes = 0
-            super().on_response_complete()
-
-        def handle_websocket_upgrade(self, event: object) -> None:
-            if live is not None:
-                live.take(self.scope, self.transport)
-
-        def check(self, answered_before: int) -> None:
-            if self.transport.is_closing():
-                return
-            running = self.cycle is not None and not self.cycle.response_complete
-            if self.answered == answered_before and (self.transport.get_write_buffer_size() or not running):
-                self.transport.abort()
-            else:
-                self.loop.call_later(IDLE_SECONDS, self.check, self.answered)
-
-    return Connection
-
-
 def _build(
     create: Callable[[], tuple[ASGIApp, LiveFeed | None]], started: asyncio.Event, stopping: asyncio.Event
 ) -> tuple[uvicorn.Server, LiveFeed | None]:
     """Import uvicorn and create the server. Runs on a thread; `started` is set later, on the loop."""
     import uvicorn
+
+    from admin_api.connections import IDLE_SECONDS, Connection, Upgrade, application
 
     class Server(uvicorn.Server):
         async def startup(self, sockets: list[socket.socket] | None = None) -> None:
@@ -154,20 +94,21 @@ def _build(
             yield
 
     app, live = create()
-    connection = _connection_type(live)
+    plain = uvicorn.Config(application, http="h11", ws="none", log_config=None)
+    plain.load()
     options: dict[str, Any] = {
         "lifespan": "off",
         "access_log": False,
         "log_config": None,
         "server_header": False,
         "proxy_headers": False,  # `admin_api.access` looks at them
-        "ws": "none" if live is None else connection,  # never created: the connection passes WebSockets on
-        "http": connection,
+        "ws": "none" if live is None else partial(Upgrade, live.take),
+        "http": partial(Connection, app, plain.http_protocol_class, set()),
         "h11_max_incomplete_event_size": HEAD_BYTES_MAX,
         "timeout_keep_alive": round(IDLE_SECONDS),
         "timeout_graceful_shutdown": 2,
     }
-    server = uvicorn.Config(app, **options)
+    server = uvicorn.Config(application, **options)
     server.load()
     return Server(server), live
 

@@ -11,7 +11,7 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from admin_api import server
+from admin_api import connections, server
 from admin_api.answers import LINES_AT_A_TIME
 from admin_api.app import create_app
 from admin_api.metrics import MetricsText
@@ -260,7 +260,7 @@ async def test_during_many_elections_the_server_is_loaded_when_it_is_needed(view
 
 
 async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch):
-    monkeypatch.setattr(server, "IDLE_SECONDS", 0.3)
+    monkeypatch.setattr(connections, "IDLE_SECONDS", 0.3)
     handle = await serve(view, FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", 0))
     try:
         large, silent, half = [await asyncio.open_connection("127.0.0.1", handle.port) for _ in range(3)]
@@ -268,15 +268,15 @@ async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch
         half[1].write(b"GET /health HTTP/1.1\r\n")
         assert b"400 Bad Request" in await large[0].readline()
         reader, body = await asyncio.open_connection("127.0.0.1", handle.port)
-        body.write(b"POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n" + bytes(server.REQUEST_BYTES_MAX))
+        body.write(b"POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n" + bytes(connections.REQUEST_BYTES_MAX))
         with contextlib.suppress(ConnectionResetError):
             await reader.read()
         body.close()
         for reader, _ in (silent, half):
             with contextlib.suppress(ConnectionResetError):
                 assert await reader.read() == b""
-        monkeypatch.setattr(server, "IDLE_SECONDS", 60)
-        crowd = [await asyncio.open_connection("127.0.0.1", handle.port) for _ in range(server.CONNECTIONS_MAX + 5)]
+        monkeypatch.setattr(connections, "IDLE_SECONDS", 60)
+        crowd = [await asyncio.open_connection("127.0.0.1", handle.port) for _ in range(connections.CONNECTIONS_MAX + 5)]
         ends = [asyncio.ensure_future(reader.read(1)) for reader, _ in crowd]
         await until(lambda: sum(end.done() for end in ends) == 5)
         for end, (_, writer) in zip(ends, crowd, strict=True):

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 from starlette.responses import PlainTextResponse
 
-from admin_api import server
+from admin_api import connections, server
 from admin_api.access import Guard
 from admin_api.local import MessageLimits, listen, request
 from broker.config import AdminConfig
@@ -20,7 +20,7 @@ TEXT = "x" * 100_000
 @pytest.fixture
 async def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Path]:
     """Longer than the address of a socket. The TCP port is full."""
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 0)
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 0)
     found = tmp_path / ("long" * 30) / "0.sock"
     found.parent.mkdir()
 
