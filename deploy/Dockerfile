@@ -1,7 +1,7 @@
 # The image of one node. Build it in the root of the repository:  docker build -f deploy/Dockerfile -t chronik .
 FROM python:3.11-slim AS build
 WORKDIR /source
-COPY pyproject.toml setup.py README.md ./
+COPY pyproject.toml setup.py constraints.txt README.md ./
 COPY chronik chronik
 COPY wal wal
 COPY raft raft
@@ -14,7 +14,7 @@ COPY cli cli
 # The C compiler is for the performance-critical modules. It does not get into the final image.
 RUN (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) || echo "no C compiler: the broker will run interpreted, and slower"; \
     python -m venv /opt/chronik \
- && /opt/chronik/bin/pip install --no-cache-dir . \
+ && /opt/chronik/bin/pip install --no-cache-dir -c constraints.txt '.[profile]' \
  && /opt/chronik/bin/python -m compileall -q /opt/chronik/lib
 ARG REVISION=""
 RUN if [ -n "$REVISION" ]; then echo "$REVISION" > "$(/opt/chronik/bin/python -c 'import chronik; print(chronik.__path__[0])')/REVISION"; fi

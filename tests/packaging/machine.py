@@ -72,9 +72,9 @@ class Machine:
                         self._execute(sys.executable, "-m", "venv", home)
                     else:
                         Path(home).symlink_to(first.root / Path(home).relative_to(self.root))
-                case [pip, "install", "."] if Path(pip).is_relative_to(self.root):
+                case [pip, "install", "-c", constraints, ".[profile]"] if Path(pip).is_relative_to(self.root):
                     if self is first:
-                        self._execute(pip, "install", "--no-compile", wheel)
+                        self._execute(pip, "install", "--no-compile", "-c", CHECKOUT / constraints, f"{wheel}[profile]")
                 case _:
                     self.run(line)
 
