@@ -20,6 +20,7 @@ from wal.settings import BLOCK_BYTES
 
 class Store(Protocol):
     disk_full: bool
+    entry_bytes_max: int
 
     def memory_is_short(self) -> bool: ...
 
@@ -77,7 +78,7 @@ class Flushes:
     def _next_file_helps(self) -> bool:
         """Nothing staged fits into the current file. Orders a larger file for a frame that needs one."""
         journal = self._journal
-        large = [log.staged[0].size for log in self.dirty if log.staged and log.staged[0].size > self._journal.settings.entry_bytes_max]
+        large = [log.staged[0].size for log in self.dirty if log.staged and log.staged[0].size > self._store.entry_bytes_max]
         if large:
             size_bytes = padded(max(large)) + self._journal.settings.journal_file_bytes  # other logs share the flush
             if journal.prefer(size_bytes):

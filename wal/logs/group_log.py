@@ -534,7 +534,10 @@ class GroupLog:
 
     def between(self, first: int, last: int) -> list[Entry]:
         """The entries from index `first` to `last`, which must be in memory."""
-        return self._entries[self._place(first) : self._place(last + 1)]
+        if first < self._range_index:
+            return self._entries[self._place(first) : self._place(last + 1)]
+        base = self.last_index + 1 - len(self._entries)
+        return self._entries[first - base : last + 1 - base]
 
     def stage_copies(self, entries: list[Entry], generation: int) -> None:
         """Stage `entries` again, because they are only in journal generations ≤ `generation`."""
