@@ -21,8 +21,6 @@ from typing import Any
 
 ROOT = Path(__file__).parent.parent.parent
 PACKAGES = ("wal", "raft", "broker")
-STAND_INS = ("wal/tools/memory_filesystem.py",)
-"""Modules of the packages that replace the disk, so their costs are not ours."""
 INLINED_LATER = frozenset(("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>"))
 """These are calls in some versions of Python, but not in others."""
 
@@ -33,7 +31,7 @@ def place_of(file: str) -> str:
         path = Path(file).relative_to(ROOT).as_posix()
     except ValueError:
         return ""
-    return path if path.partition("/")[0] in PACKAGES and path not in STAND_INS else ""
+    return path if path.partition("/")[0] in PACKAGES else ""
 
 
 class CallCounter:

@@ -29,11 +29,11 @@ from raft.core.membership import encode, simple
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.wire import LeaderNews, NodeIdentity
+from tests.memory_filesystem import MemoryFileSystem
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Entry, EntryKind, GroupId, group_id
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 NODES = (1, 2, 3)
 CLUSTER_ID = b"many-groups-of-1"

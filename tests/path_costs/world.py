@@ -22,12 +22,12 @@ from raft.driver import Driver, DriverSettings
 from raft.driver import World as Surroundings
 from raft.wire import NodeIdentity
 from tests.clock import ManualClock
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.fakes import World as HandlerWorld
 from wal.entry import GroupId, group_id
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 NODES = (1, 2, 3)
 CLUSTER_ID = b"path-costs-of-us"

@@ -16,13 +16,13 @@ from broker.records.builder import build_batch
 from broker.records.control import Marker
 from broker.records.reader import Record
 from broker.replicas.retention import Retention
+from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
 from tests.simulation.files import PowerCut, SimFileSystem
 from tests.unit.replicas.test_cleaning import GROUP, Node
 from tests.unit.wal.helpers import settle
 from wal.api import AppliedState
 from wal.entry import Entry
-from wal.tools.memory_filesystem import Keep, MemoryFileSystem
 
 HOUR = 3_600_000
 TRANSACTIONAL = (4, 5)

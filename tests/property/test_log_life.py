@@ -14,12 +14,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.memory_filesystem import Keep
 from tests.property.log_life import CONFIG, HOUR, TRANSACTIONAL, Life, Replica
 from tests.simulation.files import SimFileSystem
 from tests.unit.replicas.test_cleaning import Inside
 from tests.unit.wal.helpers import settle
 from wal.segments.segment import segment_name
-from wal.tools.memory_filesystem import Keep
 
 SETTINGS = {
     "compacted": (True, False),

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 from crc32c import crc32c
 
+from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
@@ -18,7 +19,6 @@ from wal.journal.recovery import scan_file
 from wal.logs.store import WalStore
 from wal.segments.segment import segment_name
 from wal.settings import BLOCK_BYTES, WalSettings
-from wal.tools.memory_filesystem import Keep, MemoryFileSystem
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,

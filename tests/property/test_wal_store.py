@@ -11,12 +11,12 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from tests.memory_filesystem import MemoryFileSystem
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
 from wal.errors import TemporaryError
 from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES, WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,

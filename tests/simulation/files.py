@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+from tests.memory_filesystem import MemoryFile, MemoryFileSystem
 from wal.entry import Buffer
-from wal.tools.memory_filesystem import MemoryFile, MemoryFileSystem
 
 CHANGES_MAX = 1_000_000
 

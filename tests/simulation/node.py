@@ -20,6 +20,7 @@ from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.peer import Timing
 from raft.wire import NodeIdentity
+from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
 from tests.simulation.meta import MetaReplica
 from tests.simulation.scheduler import SECOND_US
@@ -32,7 +33,6 @@ from wal.errors import DamageError, WalError
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
 from wal.snapshot import SnapshotStore
-from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 from raft.api import Lane
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
+from tests.memory_filesystem import Keep
 from tests.simulation.files import PowerCut, SimFileSystem
 from wal.entry import GroupId
 from wal.errors import check
-from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.node import SimNode

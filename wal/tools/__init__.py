@@ -1,1 +1,1 @@
-"""Read-only inspection of data directories, and file systems that fail on demand."""
+"""Read-only inspection of data directories, and a file system that fails on demand."""

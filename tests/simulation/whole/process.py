@@ -14,6 +14,7 @@ from broker.io.environment import Environment
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
 from raft.group import RaftGroup
+from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
 from tests.simulation.whole.loop import ProcessClock
 from tests.simulation.whole.transport import SimTransport
@@ -21,7 +22,6 @@ from tests.simulation.world import SimDisk
 from wal.entry import GroupId
 from wal.errors import DataDirectoryError
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import Keep
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster

@@ -30,11 +30,11 @@ from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import RegisterBroker, StartTask
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import Replica
 from wal.entry import META_GROUP
 from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 SEEDS = tuple(Seed(n, f"node{n}:9093") for n in (1, 2, 3))
 

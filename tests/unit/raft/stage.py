@@ -16,6 +16,7 @@ from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.wire import Batch, NodeIdentity, decode_batch, encode_batch
 from tests.clock import ManualClock
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.raft.core.cluster import show
 from tests.unit.wal.helpers import SMALL
 from wal.api import AppliedState
@@ -23,7 +24,6 @@ from wal.entry import Buffer, Entry, EntryKind, GroupId, group_id
 from wal.errors import WalError
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 CLUSTER = b"c" * 16
 GROUP = group_id(b"t" * 16, 0)

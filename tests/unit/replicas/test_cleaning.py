@@ -24,6 +24,7 @@ from broker.records.reader import Record, max_timestamp, read_batches
 from broker.replicas.cleaning import PARTITIONS_PER_TURN, PATIENCE_MS, RETRY_MS, Cleaning
 from raft.api import Proposal, ReplicaStatus
 from tests.clock import ManualClock
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.partition.fakes import TOPIC_ID, FakeGroup, Replica
 from tests.unit.wal.helpers import SMALL, settle
 from wal.entry import Entry, EntryKind, GroupId, group_id
@@ -32,7 +33,6 @@ from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
 from wal.segments.rewriting import WORK_DIRECTORY
 from wal.settings import BLOCK_BYTES
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 GROUP = group_id(TOPIC_ID, 0)
 DAY_MS = 86_400_000

@@ -24,13 +24,13 @@ from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD, Sur
 from raft.core.cluster_id import next_recovery
 from raft.core.membership import Membership, decode, encode, simple
 from raft.core.replica_id import replica_of
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import brokers, image_of
 from tests.unit.wal.helpers import SMALL
 from wal.api import GroupLog
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind, GroupId, group_id
 from wal.logs.store import WalStore
 from wal.snapshot import SnapshotStore
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 CLUSTER = b"twelve-bytes" + bytes(4)
 TOPIC = b"t" * 16

@@ -6,13 +6,13 @@ from random import Random
 
 from crc32c import crc32c
 
+from tests.memory_filesystem import MemoryFileSystem
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.filesystem import FileSystem
 from wal.journal.recovery import scan_file
 from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 SMALL = WalSettings(
     journal_file_bytes=32 << 10,

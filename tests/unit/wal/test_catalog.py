@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payloads, settle, write
 from wal.checkpoints.catalog import shared_span
 from wal.checkpoints.checkpoint import Checkpoint, read_checkpoint
@@ -21,7 +22,6 @@ from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
 from wal.segments.segment_list import ROW
 from wal.tools import inspect
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 SETTINGS = replace(SMALL, checkpoint_segments_max=5)
 

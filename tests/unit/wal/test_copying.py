@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, open_store
 from wal.api import AppliedState
 from wal.entry import Entry, EntryKind, GroupId, group_id
@@ -15,7 +16,6 @@ from wal.logs.group_log import GroupLog
 from wal.logs.jobs import CheckpointJob, MakeFileJob
 from wal.segments.durable import DurableLog
 from wal.settings import BLOCK_BYTES, WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 OTHER = group_id(bytes([8] * 16), 0)
 FILE_BYTES = 32 << 10

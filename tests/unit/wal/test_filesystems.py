@@ -3,9 +3,9 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 @pytest.fixture(params=["real", "memory"])

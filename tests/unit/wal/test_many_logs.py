@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
 from tests.unit.wal.test_rewriting import Change, rewrite, rolled
 from wal.api import AppliedState
@@ -17,7 +18,6 @@ from wal.logs.checkpoint_draft import RAFT_FILES_MAX
 from wal.logs.jobs import CheckpointJob
 from wal.logs.store import WalStore
 from wal.segments.durable import DurableLog
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 STEP, COUNT = 4, 20
 SETTINGS = replace(SMALL, groups_per_step=STEP)

@@ -9,12 +9,12 @@ from zlib import decompress
 import pytest
 from crc32c import crc32c
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, flush, open_store, payloads, settle
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint, load_checkpoint, pack_checkpoint
 from wal.errors import DataDirectoryError
 from wal.filesystem import write_durably
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 VERSION_1 = {
     "/d/checkpoint_000000000001": "eNpz9gjyc/YOCGFkYGB4MGO2OAcDBJx+ZXR+OiNIdMIEAKKOCQA=",

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from random import Random
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
 from wal.checkpoints.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
 from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def written() -> tuple[MemoryFileSystem, WalStore, GroupLog]:

@@ -13,6 +13,7 @@ from raft.core.core import CoreLimits, RaftCore
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_store, open_store, settle, write
 from tests.unit.wal.test_rewriting import Change, Same, positions, rewrite, rolled
 from tests.unit.wal.test_rolling import commit, follow, start
@@ -23,7 +24,6 @@ from wal.logs.directory import mark_for_ranges
 from wal.segments import segment
 from wal.tools import inspect
 from wal.tools.contents import segment_rows
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 BILLION = 10**9
 

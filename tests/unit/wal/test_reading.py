@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFile, MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, open_store, settle, write
 from wal.api import READ_ENTRIES_MAX
 from wal.errors import DamageError
@@ -14,7 +15,6 @@ from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
 from wal.segments.read_job import UNREADABLE_PAUSE_MS, UNREADABLE_TRIES
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFile, MemoryFileSystem
 
 LARGE = WalSettings(
     journal_file_bytes=8 << 20,

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import unpack_checkpoint
@@ -19,7 +20,6 @@ from wal.journal.recovery import VOTE_UNKNOWN
 from wal.logs.group_log import GroupLog
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 OTHER = group_id(bytes(16), 1)
 ONE_FILE = replace(SMALL, journal_file_bytes=128 << 10)

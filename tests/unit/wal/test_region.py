@@ -5,12 +5,12 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.memory_filesystem import MemoryFileSystem
 from wal.entry import Entry
 from wal.errors import InvariantError
 from wal.frame import COPY_FLAG, Control, Copy, FrameKind, check_payload, unpack_header
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 @given(st.lists(st.integers(0, 9000), max_size=8), st.sampled_from([4096, 8192, 65536]))

@@ -10,6 +10,7 @@ from random import Random
 import msgspec
 import pytest
 
+from tests.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from tests.unit.wal.helpers import GROUP, SMALL, add, make_entry, new_store, open_store, payloads, settle
 from tests.unit.wal.test_rolling import commit, follow, read_start, segment_files, start
@@ -23,7 +24,6 @@ from wal.logs.trash import TrashJob
 from wal.segments.rewriting import Order, RewriteJob
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
-from wal.tools.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 
 
 class Change:

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState, StartState
 from wal.entry import EntryKind, group_id
@@ -17,7 +18,6 @@ from wal.logs.jobs import WriteBehindJob
 from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def state_at(index: int) -> AppliedState:

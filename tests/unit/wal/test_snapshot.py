@@ -2,9 +2,9 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from wal.errors import DamageError, DiskFullError
 from wal.snapshot import SnapshotStore
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def make():

@@ -2,6 +2,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id
@@ -11,7 +12,6 @@ from wal.journal.journal import BlockKind, unpack_block
 from wal.logs.store import WalStore
 from wal.segments.segment import parse_segment_name, segment_name
 from wal.settings import WalSettings, profile_limits
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def test_one_flush_for_all_groups():

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id
@@ -18,7 +19,6 @@ from wal.logs.group_log import GroupLog
 from wal.logs.jobs import WriteBehindJob
 from wal.logs.store import WalStore
 from wal.logs.trash import TrashJob
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 class Clock:

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, flush, new_store, open_store
 from wal.errors import DataDirectoryError
 from wal.logs.directory import read_salt
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def new_directory() -> MemoryFileSystem:

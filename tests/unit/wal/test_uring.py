@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.memory_filesystem import MemoryFile
 from tests.unit.wal.helpers import GROUP, SMALL, add, flush, new_store, open_store, payloads
 from wal.errors import FlushError, WalError
 from wal.filesystem import RealFile, RealFileSystem
 from wal.journal.journal import PIECE_BYTES, make_journal_file
-from wal.tools.memory_filesystem import MemoryFile
 from wal.uring import KernelWriter
 
 

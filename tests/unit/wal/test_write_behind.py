@@ -2,6 +2,7 @@ from random import Random
 
 import pytest
 
+from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, flush, new_store, open_store, settle
 from wal.api import Job
 from wal.entry import group_id
@@ -11,7 +12,6 @@ from wal.logs.jobs import WriteBehindJob
 from wal.logs.store import WalStore
 from wal.logs.write_behind import JOB_GROUPS
 from wal.settings import WalSettings
-from wal.tools.memory_filesystem import MemoryFileSystem
 
 
 def committed(log: GroupLog, store: WalStore) -> None:
