@@ -103,6 +103,8 @@ COMPILED = (
     "broker/network/connection",
     "broker/network/deadlines",
     "broker/network/dispatcher",
+    "broker/network/frame_reader",
+    "broker/network/outbox",
     "broker/network/partial_frame",
     "broker/network/phases",
     "broker/network/pressure",

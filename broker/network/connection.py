@@ -1,18 +1,13 @@
-"""One client connection: splits received bytes into frames, passes them to the dispatcher, sends the responses in the order of the requests.
+"""One client connection: decides when its frames (`FrameReader`) are dispatched, and puts the responses into its `Outbox` in the order of requests.
 
-Small frames are copied once, out of a receive buffer that all connections share. A larger frame gets its own buffer (`PartialFrame`), which is passed
-on without another copy.
 The connection reports the memory that it holds to the node's memory budget. While the budget is short, a connection that holds more than its share is
-not read.
-
-Of Kafka's protocol it knows the length prefix, and that Produce (API key 0) keeps views of its buffer. Runs on the loop thread.
+not read. Runs on the loop thread.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 import time
 from collections import deque
 from collections.abc import Callable
@@ -21,7 +16,9 @@ from typing import Any, Protocol
 from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
-from broker.network.limits import OTHER_FRAME_BYTES_MAX, SMALL_RESPONSE_BYTES, ConnectionLimits, describe_bad_size
+from broker.network.frame_reader import FrameReader
+from broker.network.limits import SMALL_RESPONSE_BYTES, ConnectionLimits
+from broker.network.outbox import Outbox
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.request import Request
@@ -33,9 +30,6 @@ from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
 
-_SIZE = struct.Struct(">i")
-_SMALLEST_FRAME = 4  # of a login after SaslHandshake 0; a request has at least 8 bytes, which the dispatcher checks
-_JOIN_BYTES = 32 * 1024
 _PRODUCE_PREFIX = b"\x00\x00"
 _REPORT_STEP_BYTES = 16 * 1024
 """The memory budget is updated when the memory that a connection holds has changed by this much."""
@@ -78,12 +72,9 @@ class Connection(asyncio.BufferedProtocol):
     Invariants:
     - `slots`: requests in the order of arrival, from the oldest one without a response on.
     - `in_flight_bytes`: sizes of the requests in `slots` without a response, and of the responses that wait behind them.
-    - `_frame`: a partly received frame, else None. `_head`: fewer bytes than its length prefix needs, or all that was received since `_unsplit_ns`.
-    - `_unsplit_ns`: when requests were received that are not split into frames yet, because other connections are next; else 0.
     - `_waiting`: frames to dispatch, each with the time when it was received; empty unless `blocked`.
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
-    - `_unsent_bytes`: bytes written since the socket's write buffer was last empty.
-    - `_received_bytes`, `_passed_bytes`: bytes received, and responses written so far. They show that a client is not stuck.
+    - `_received_bytes`: bytes received so far. They show that a client is not stuck.
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
     - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
@@ -94,19 +85,13 @@ class Connection(asyncio.BufferedProtocol):
         "_closed",
         "_deadlines",
         "_dispatching",
-        "_frame",
-        "_head",
-        "_largest_frame",
         "_listener",
         "_out",
-        "_out_bytes",
-        "_passed_bytes",
+        "_reader",
         "_reading",
         "_received_bytes",
         "_transport",
         "_turn_scheduled",
-        "_unsent_bytes",
-        "_unsplit_ns",
         "_used_until_ns",
         "_waiting",
         "administrative",
@@ -134,17 +119,15 @@ class Connection(asyncio.BufferedProtocol):
         self.session: Session | None = None
         self.rights: Rights | None = None
         self._transport: asyncio.Transport | None = None
-        self._frame: PartialFrame | None = None
-        self._head = b""
-        self._largest_frame = 0
         self._waiting: deque[tuple[Buffer, int]] = deque()
         self.waiting_bytes = self.held_bytes = 0
-        self._out: list[Buffer] = []
-        self._out_bytes = self._unsent_bytes = self._unsplit_ns = self._passed_bytes = self._received_bytes = 0
+        self._received_bytes = 0
         self._turn_scheduled = self._dispatching = False
         self._reading = True
         self._closed = False
         self._deadlines = Deadlines()
+        self._reader = FrameReader(listener.budget, self._deadlines)
+        self._out = Outbox(listener.stats)
         self.slots: deque[Request] = deque()
         self.in_flight_bytes = self.blocked = 0
         self.steady, self.administrative = Share(listener.steady_turns), Share(listener.administrative_turns)
@@ -175,9 +158,9 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._closed = True
         self._transport = None
-        self._drop_frame()
+        self._reader.drop()
         self._waiting.clear()
-        self._out.clear()
+        self._out.parts.clear()
         slots, self.slots = self.slots, deque()
         for request in slots:
             if not request.done:
@@ -195,7 +178,7 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def partial_frame_bytes(self) -> int:
         """Received bytes of an incomplete frame."""
-        return self._frame.filled if self._frame is not None else len(self._head)
+        return self._reader.frame.filled if self._reader.frame is not None else len(self._reader.head)
 
     @property
     def reading(self) -> bool:
@@ -205,8 +188,8 @@ class Connection(asyncio.BufferedProtocol):
         """Bytes held for unread responses and for an incomplete request; bytes that the client has sent and read so far."""
         transport = self._transport
         unread = transport.get_write_buffer_size() if transport is not None else 0
-        incomplete = self._frame.ready_bytes if self._frame is not None else 0
-        return self._unsent_bytes if unread else 0, incomplete, self._received_bytes, self._passed_bytes - unread
+        incomplete = self._reader.frame.ready_bytes if self._reader.frame is not None else 0
+        return self._out.unsent_bytes if unread else 0, incomplete, self._received_bytes, self._out.passed_bytes - unread
 
     def abort(self, reason: str) -> None:
         """Close at once and drop unsent responses."""
@@ -221,7 +204,7 @@ class Connection(asyncio.BufferedProtocol):
         self.blocked |= blocked_by.CLOSING
         self._deadlines.closing = True
         if self._transport is not None:
-            self._flush()
+            self._out.flush(self._transport)
             self._transport.close()
 
     def stop_reading(self) -> None:
@@ -235,13 +218,13 @@ class Connection(asyncio.BufferedProtocol):
         """Log a protocol error of the client and close."""
         self._listener.stats.connections_closed_malformed += 1
         self._listener.warn(f"connection from {self.peer} closed: {reason}")
-        self._drop_frame()
+        self._reader.drop()
         self.close()
 
     # Receiving
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        frame = self._frame
+        frame = self._reader.frame
         return self._listener.receive_view if frame is None else frame.buffer[frame.filled : frame.ready_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -252,38 +235,20 @@ class Connection(asyncio.BufferedProtocol):
         self._deadlines.active = True
         self.turn_ns = 0
         self._dispatching = True
-        if self._frame is None:
-            self._parse(nbytes)
+        if self._reader.frame is None:
+            self._reader.split(self._listener.receive_view, nbytes, self)
         else:
-            self._continue_frame(self._frame, nbytes)
+            self._reader.fill(self._reader.frame, nbytes, self)
         self._dispatching = False
-        if self._out:
-            self._flush()
+        if self._out.parts:
+            self._out.flush(self._transport)
         held = self._memory_bytes()
-        if self._unsent_bytes > _REPORT_STEP_BYTES or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
+        if self._out.unsent_bytes > _REPORT_STEP_BYTES or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
             self.update_memory()
         if self.blocked or not self._reading or self._turn_scheduled:
             self._update_reading()
 
-    def _drop_frame(self) -> None:
-        self._frame = None
-        self._head = b""
-        self._unsplit_ns = 0
-
-    def _continue_frame(self, frame: PartialFrame, nbytes: int) -> None:
-        frame.filled += nbytes
-        if frame.filled < frame.ready_bytes:
-            return
-        if frame.filled < frame.length:
-            self._grow_frame(frame)
-            return
-        self._frame = None
-        self._deadlines.partial_since_ms = -1
-        self._largest_frame = max(self._largest_frame, frame.length)
-        buffer = frame.buffer
-        self._received(buffer if buffer[0] | buffer[1] == 0 else bytes(buffer))
-
-    def _grow_frame(self, frame: PartialFrame) -> None:
+    def grow_frame(self, frame: PartialFrame) -> None:
         """Accept more data of a frame. Reading pauses until there is room in the memory budget, and until the connection's turn."""
         if not frame.has_room(self._listener.budget, self._listener.encrypted):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
@@ -298,45 +263,7 @@ class Connection(asyncio.BufferedProtocol):
         except OSError as error:
             self.abort(f"no memory for a request of {frame.length} bytes: {error}")
 
-    def _parse(self, nbytes: int) -> None:
-        """Dispatch the complete frames in the shared buffer; copy the rest of an incomplete one to its own buffer."""
-        view = self._listener.receive_view
-        position = 0
-        end = nbytes
-        if self._head:
-            view = memoryview(self._head + bytes(view[:nbytes]))
-            end = len(view)
-            self._head = b""
-        unpack_size = _SIZE.unpack_from
-        while end - position >= 4:
-            (length,) = unpack_size(view, position)
-            if not _SMALLEST_FRAME <= length <= self.frame_limit_bytes:
-                self.refuse(describe_bad_size(bytes(view[position : min(end, position + 8)]), length, self.frame_limit_bytes))
-                return
-            start = position + 4
-            stop = start + length
-            if stop > end:
-                if end - start < 2 and length > OTHER_FRAME_BYTES_MAX:
-                    break  # the size limit depends on the API key, which has not arrived yet
-                if length > OTHER_FRAME_BYTES_MAX and view[start] | view[start + 1]:
-                    self.refuse(f"a request of {length} bytes is too large; only Produce requests may be larger than {OTHER_FRAME_BYTES_MAX}")
-                    return
-                known = length <= self._largest_frame and length <= self._listener.budget.free_bytes // 16
-                self._frame = PartialFrame(view[start:end], length, at_once=known)
-                self._deadlines.partial_since_ms = -1
-                return
-            # Produce keeps the buffer and writes into it. For all others `bytes` are faster to decode.
-            self._received(memoryview(bytearray(view[start:stop])) if view[start] | view[start + 1] == 0 else bytes(view[start:stop]))
-            if self.blocked & blocked_by.CLOSING:
-                return
-            position = stop
-            if self.blocked & blocked_by.TURN and position < end:
-                self._unsplit_ns = time.perf_counter_ns()  # hundreds of connections may have hundreds of small requests each
-                break
-        self._head = bytes(view[position:end])
-        self._deadlines.partial_since_ms = -1
-
-    def _received(self, frame: Buffer) -> None:
+    def received(self, frame: Buffer) -> None:
         """Dispatch a complete frame, or queue it while the connection is blocked."""
         if frame[:2] == _PRODUCE_PREFIX:
             self.produces = True
@@ -377,18 +304,18 @@ class Connection(asyncio.BufferedProtocol):
         slots = self.slots
         self.in_flight_bytes += request.parts_size
         if slots[0] is request:
-            out = self._out
+            out = self._out.parts
             while slots and slots[0].done:
                 first = slots.popleft()
                 out.extend(first.parts)
-                self._out_bytes += first.parts_size
+                self._out.size += first.parts_size
                 self.in_flight_bytes -= first.parts_size
-                self._unsent_bytes += first.pinned_bytes
+                self._out.unsent_bytes += first.pinned_bytes
                 if first.close_after:
                     self.close()
                     return
-            if self._out_bytes >= self._listener.limits.write_high_water_bytes:
-                self._flush()  # now, so that a client that does not read is blocked before its next request
+            if self._out.size >= self._listener.limits.write_high_water_bytes:
+                self._out.flush(self._transport)  # now, so that a client that does not read is blocked before its next request
         if request.parts_size >= self._listener.limits.write_high_water_bytes:
             self.update_memory()  # now, or other fetches of this turn would take the same memory
         blocked = self.blocked
@@ -460,10 +387,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def _continue(self) -> None:
         self.turn_ns = 0
-        if self._out:
-            self._flush()
+        if self._out.parts:
+            self._out.flush(self._transport)
         waiting = self._waiting
-        if (waiting or self._unsplit_ns) and not self.blocked:
+        if (waiting or self._reader.unsplit_ns) and not self.blocked:
             self._dispatching = True
             while waiting and not self.blocked:
                 if waiting[0][0][:2] != _PRODUCE_PREFIX:
@@ -475,44 +402,33 @@ class Connection(asyncio.BufferedProtocol):
                 frame, self.received_ns = waiting.popleft()
                 self.waiting_bytes -= len(frame)
                 self.dispatch(self, frame)
-            if self._unsplit_ns and not self.blocked:
-                self.received_ns, self._unsplit_ns = self._unsplit_ns, 0
-                self._parse(0)
+            if self._reader.unsplit_ns and not self.blocked:
+                self.received_ns, self._reader.unsplit_ns = self._reader.unsplit_ns, 0
+                self._reader.split(self._listener.receive_view, 0, self)
             self.received_ns = 0
             self._dispatching = False
-            if self._out:
-                self._flush()
+            if self._out.parts:
+                self._out.flush(self._transport)
         held = self._memory_bytes()
         if self.blocked & blocked_by.MEMORY or not -_REPORT_STEP_BYTES < held - self.held_bytes < _REPORT_STEP_BYTES:
             self.update_memory()
-        if self._frame is not None and self._frame.filled == self._frame.ready_bytes and not self.blocked & blocked_by.MEMORY:
-            self._grow_frame(self._frame)
+        if self._reader.frame is not None and self._reader.frame.filled == self._reader.frame.ready_bytes and not self.blocked & blocked_by.MEMORY:
+            self.grow_frame(self._reader.frame)
             self.update_memory()
         self._update_reading()
-
-    def _flush(self) -> None:
-        out = self._out
-        transport, size = self._transport, self._out_bytes
-        if not out or transport is None:
-            return
-        self._out = []
-        self._out_bytes = 0
-        self._unsent_bytes += size
-        self._passed_bytes += size
-        self._listener.stats.bytes_out += size
-        if len(out) == 1:
-            transport.write(out[0])
-        elif size <= _JOIN_BYTES:
-            transport.write(b"".join(out))
-        else:
-            transport.writelines(out)
 
     # Back-pressure
 
     def _memory_bytes(self) -> int:
         """Memory that the connection holds."""
-        frame = self._frame
-        return self.in_flight_bytes + self.waiting_bytes + self._unsent_bytes + len(self._head) + (frame.ready_bytes if frame is not None else 0)
+        frame = self._reader.frame
+        return (
+            self.in_flight_bytes
+            + self.waiting_bytes
+            + self._out.unsent_bytes
+            + len(self._reader.head)
+            + (frame.ready_bytes if frame is not None else 0)
+        )
 
     def update_memory(self) -> None:
         """Report the held memory to the budget; pause reading while the budget is short and this connection holds more than its share.
@@ -520,8 +436,8 @@ class Connection(asyncio.BufferedProtocol):
         Only a handled request is released: so the rest of a partly received one is read while there is room, and received ones block nothing.
         """
         transport = self._transport
-        if self._unsent_bytes and (transport is None or not transport.get_write_buffer_size()):
-            self._unsent_bytes = 0
+        if self._out.unsent_bytes and (transport is None or not transport.get_write_buffer_size()):
+            self._out.unsent_bytes = 0
         held = self._memory_bytes()
         listener = self._listener
         if held != self.held_bytes:
@@ -531,11 +447,11 @@ class Connection(asyncio.BufferedProtocol):
             budget.used_bytes += delta_bytes
             if (budget.used_bytes > budget.mark_bytes) != budget.short:
                 budget.crossed()
-        frame = self._frame
+        frame = self._reader.frame
         if frame is not None:
             stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget, listener.encrypted)
         else:
-            stop = listener.budget.short and held - self.waiting_bytes - len(self._head) > listener.share_bytes
+            stop = listener.budget.short and held - self.waiting_bytes - len(self._reader.head) > listener.share_bytes
         if stop:
             if not self.blocked & blocked_by.MEMORY:
                 self.blocked |= blocked_by.MEMORY
@@ -568,10 +484,10 @@ class Connection(asyncio.BufferedProtocol):
             return
         listener = self._listener
         limit_bytes = min(listener.limits.waiting_bytes, listener.share_bytes) if listener.budget.short else listener.limits.waiting_bytes
-        wanted = not (self.blocked & blocked_by.STOPS_READING or self._unsplit_ns) and self.waiting_bytes < limit_bytes
+        wanted = not (self.blocked & blocked_by.STOPS_READING or self._reader.unsplit_ns) and self.waiting_bytes < limit_bytes
         if self.produces and (self._waiting or self.blocked & blocked_by.EXCLUSIVE):
             wanted = False  # a producer with acks=0 may have closed already; to read that would drop the requests that are not handled yet
-        if self._frame is not None and self._frame.filled == self._frame.ready_bytes:
+        if self._reader.frame is not None and self._reader.frame.filled == self._reader.frame.ready_bytes:
             wanted = False
         if not wanted and self.blocked != blocked_by.TURN:
             self._deadlines.partial_since_ms = -1  # this pause may be long, and is not the client's fault

@@ -283,7 +283,7 @@ def test_frame_buffer_takes_memory_only_for_received_data() -> None:
         piece = min(len(offered), 50_000)
         client.feed(bytes(piece))
         received += piece
-        frame = client.connection._frame
+        frame = client.connection._reader.frame
         assert frame is not None and frame.ready_bytes <= max(16 * 1024, received + 1024 * 1024)
 
 

@@ -96,7 +96,7 @@ def test_incomplete_requests_of_many_connections_stay_within_the_budget() -> Non
             send_while_read(client, bytes(MIB))
     start_of_each = 20 * 1024
     assert server.budget.used_bytes <= server.budget.limit_bytes + len(clients) * start_of_each
-    frames = [client.connection._frame for client in clients]
+    frames = [client.connection._reader.frame for client in clients]
     assert sum(frame.ready_bytes for frame in frames if frame is not None) <= server.budget.limit_bytes + len(clients) * start_of_each
 
 
