@@ -48,7 +48,7 @@ def handle(services: Services, request: Request, body: AddOffsetsToTxnRequest, r
         done(Answer(ErrorCode.COORDINATOR_NOT_AVAILABLE))
         return
     producer = (body.producer_id, body.producer_epoch)
-    services.broker.transactions.add_partitions(body.transactional_id, producer, [(GROUPS_TOPIC, partition)], done)
+    services.broker.transactions.add_partitions(body.transactional_id, producer, [(GROUPS_TOPIC, partition)], done, request_bytes=request.kept_bytes)
 
 
 def on_error(body: AddOffsetsToTxnRequest, code: int, message: str) -> AddOffsetsToTxnResponse:

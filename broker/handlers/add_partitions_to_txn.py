@@ -65,12 +65,12 @@ def handle(services: Services, request: Request, body: AddPartitionsToTxnRequest
             reply(build)
 
     for place, transaction in enumerate(transactions):
-        _add_or_verify(services, transaction, partial(done, place))
+        _add_or_verify(services, request, transaction, partial(done, place))
     if not transactions:
         reply(build)
 
 
-def _add_or_verify(services: Services, asked: AddPartitionsToTxnTransaction, done: Errors) -> None:
+def _add_or_verify(services: Services, request: Request, asked: AddPartitionsToTxnTransaction, done: Errors) -> None:
     partitions = list({(topic.name, index): None for topic in asked.topics for index in topic.partitions})
     producer = (asked.producer_id, asked.producer_epoch)
     if not asked.transactional_id:
@@ -80,10 +80,14 @@ def _add_or_verify(services: Services, asked: AddPartitionsToTxnTransaction, don
     if refused:
         done({partition: refused.get(partition, ErrorCode.OPERATION_NOT_ATTEMPTED) for partition in partitions})
     elif asked.verify_only:
-        services.broker.transactions.verify(asked.transactional_id, producer, partitions, done)
+        services.broker.transactions.verify(asked.transactional_id, producer, partitions, done, request_bytes=request.kept_bytes)
     else:
         services.broker.transactions.add_partitions(
-            asked.transactional_id, producer, partitions, lambda answer: done(dict.fromkeys(partitions, answer.error))
+            asked.transactional_id,
+            producer,
+            partitions,
+            lambda answer: done(dict.fromkeys(partitions, answer.error)),
+            request_bytes=request.kept_bytes,
         )
 
 

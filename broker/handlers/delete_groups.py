@@ -34,7 +34,9 @@ def handle(services: Services, request: Request, body: DeleteGroupsRequest, repl
         reply(DeleteGroupsResponse())
     for group_id in names:
         try:
-            coordinator(services, group_id, may_be_empty=True).delete_group(group_id, partial(deleted, group_id), partial(failed, group_id))
+            coordinator(services, group_id, may_be_empty=True).delete_group(
+                group_id, partial(deleted, group_id), partial(failed, group_id), request_bytes=request.kept_bytes
+            )
         except KafkaError as error:
             finish(group_id, error.code)
 

@@ -36,7 +36,9 @@ def handle(services: Services, request: Request, body: EndTxnRequest, reply: Rep
         done(Answer(ErrorCode.INVALID_REQUEST))
         return
     client_version = VERSION_EPOCH_BUMP if version >= FIRST_VERSION_EPOCH_BUMP else 0
-    services.broker.transactions.end(body.transactional_id, (body.producer_id, body.producer_epoch), body.committed, client_version, done)
+    services.broker.transactions.end(
+        body.transactional_id, (body.producer_id, body.producer_epoch), body.committed, client_version, done, request_bytes=request.kept_bytes
+    )
 
 
 def on_error(body: EndTxnRequest, code: int, message: str) -> EndTxnResponse:

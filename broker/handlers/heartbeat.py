@@ -24,6 +24,7 @@ def handle(services: Services, request: Request, body: HeartbeatRequest, reply: 
         body.member_id,
         body.group_instance_id,
         lambda error: reply(HeartbeatResponse(error_code=_code(error))),
+        request_bytes=request.kept_bytes,
     )
 
 

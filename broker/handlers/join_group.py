@@ -39,7 +39,7 @@ def handle(services: Services, request: Request, body: JoinGroupRequest, reply: 
         version >= FIRST_VERSION_MEMBER_ID_REQUIRED,
         version >= FIRST_VERSION_SKIP_ASSIGNMENT,
     )
-    coordinator(services, body.group_id).join(join, lambda result: reply(_encode(version, result)))
+    coordinator(services, body.group_id).join(join, lambda result: reply(_encode(version, result)), request_bytes=request.kept_bytes)
 
 
 def _encode(version: int, result: JoinResult) -> JoinGroupResponse:

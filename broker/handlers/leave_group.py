@@ -33,7 +33,9 @@ def handle(services: Services, request: Request, body: LeaveGroupRequest, reply:
         ]
         reply(LeaveGroupResponse(members=left))
 
-    coordinator(services, body.group_id).leave(body.group_id, identities, done, lambda error: reply(LeaveGroupResponse(error_code=error.code)))
+    coordinator(services, body.group_id).leave(
+        body.group_id, identities, done, lambda error: reply(LeaveGroupResponse(error_code=error.code)), request_bytes=request.kept_bytes
+    )
 
 
 def on_error(body: LeaveGroupRequest, code: int, message: str) -> LeaveGroupResponse:

@@ -68,7 +68,7 @@ def handle(services: Services, request: Request, body: OffsetCommitRequest, repl
         reply(on_error(body, _CODES.get(error.code, error.code), error.message))
 
     commit = CommitRequest(body.group_id, body.generation_id_or_member_epoch, body.member_id, body.group_instance_id, offsets, version)
-    machine.commit(commit, done, failed)
+    machine.commit(commit, done, failed, request_bytes=request.kept_bytes)
 
 
 def on_error(body: OffsetCommitRequest, code: int, message: str) -> OffsetCommitResponse:

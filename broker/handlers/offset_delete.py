@@ -43,7 +43,7 @@ def handle(services: Services, request: Request, body: OffsetDeleteRequest, repl
     def failed(error: KafkaError) -> None:
         reply(OffsetDeleteResponse(error_code=error.code))
 
-    coordinator(services, body.group_id).delete_offsets(body.group_id, known, done, failed)
+    coordinator(services, body.group_id).delete_offsets(body.group_id, known, done, failed, request_bytes=request.kept_bytes)
 
 
 def on_error(body: OffsetDeleteRequest, code: int, message: str) -> OffsetDeleteResponse:

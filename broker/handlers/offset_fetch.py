@@ -38,7 +38,7 @@ FIRST_VERSION_TOPIC_ID = 10
 
 
 def handle(services: Services, request: Request, body: OffsetFetchRequest, reply: Reply) -> None:
-    """A request for several groups arrives as one for each of them (`large_requests.EXPANDING`)."""
+    """A request for several groups arrives as one for each of them (`Split.expanding`)."""
     version = request.api_version
     if version < FIRST_VERSION_MANY_GROUPS:
         asked = None if body.topics is None else [OffsetFetchRequestTopics(name=t.name, partition_indexes=t.partition_indexes) for t in body.topics]
@@ -59,7 +59,12 @@ def handle(services: Services, request: Request, body: OffsetFetchRequest, reply
         return (yield from _single(topics))
 
     found = coordinator(services, group.group_id, may_be_empty=True)
-    found.after_commits(group.group_id, lambda: reply(partial(build, found)), lambda error: reply(on_error(body, error.code, error.message)))
+    found.after_commits(
+        group.group_id,
+        lambda: reply(partial(build, found)),
+        lambda error: reply(on_error(body, error.code, error.message)),
+        request_bytes=request.kept_bytes,
+    )
 
 
 def _single(topics: Sequence[OffsetFetchResponseTopics]) -> Steps[OffsetFetchResponse]:

@@ -32,7 +32,7 @@ def handle(services: Services, request: Request, body: SyncGroupRequest, reply: 
             )
         )
 
-    coordinator(services, body.group_id).sync(sync, done)
+    coordinator(services, body.group_id).sync(sync, done, request_bytes=request.kept_bytes)
 
 
 def on_error(body: SyncGroupRequest, code: int, message: str) -> SyncGroupResponse:

@@ -60,7 +60,7 @@ def handle(services: Services, request: Request, body: TxnOffsetCommitRequest, r
             reply(on_error(body, _code(error, version), message))
             return
         commit = CommitRequest(body.group_id, body.generation_id, body.member_id, body.group_instance_id, _offsets(services, body), producer=producer)
-        machine.commit(commit, committed, failed)
+        machine.commit(commit, committed, failed, request_bytes=request.kept_bytes)
 
     partition.enter_transaction(body.transactional_id, producer, version >= FIRST_VERSION_ADDS, verified)
 

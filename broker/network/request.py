@@ -167,6 +167,11 @@ class Request:
         self.on_end: Callable[[], None] | None = None
         self.started_ns = 0
 
+    @property
+    def kept_bytes(self) -> int:
+        """Size that a coordinator counts while the request waits there. A part of a large request has no header, but keeps its client id."""
+        return self.size + len(self.client_id or "")
+
     def reply(self, body: bytes) -> None:
         """Send the response `body`, without header."""
         self.reply_parts((body,), len(body), True)

@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from broker.coordinator.runtime.backlog import CURRENT_REQUEST
 from broker.errors import ErrorCode, KafkaError
 from broker.network.request import REQUEST_BYTES_MAX, Handler, Request, Route
 from broker.protocol.api_keys import APIS
@@ -64,11 +63,7 @@ def replying(handle: Callable[[Services, Request, Body, Reply], None]) -> Callab
     def run(services: Services, api: Api[Body], request: Request) -> None:
         body, finish = _allowed(services, api, request)
         if body is not None:
-            CURRENT_REQUEST.size_bytes = request.size + len(request.client_id or "")  # a part of a large request has no header
-            try:
-                handle(services, request, body, partial(_reply, services, request, finish))
-            finally:
-                CURRENT_REQUEST.size_bytes = 0
+            handle(services, request, body, partial(_reply, services, request, finish))
 
     return lambda services, api: partial(run, services, api)
 

@@ -181,6 +181,7 @@ class _Version:
 
     def __init__(self, api_version: int) -> None:
         self.api_version = api_version
+        self.kept_bytes = 0
 
 
 class Slot:

@@ -162,7 +162,7 @@ class GroupsMachine:
             raise InvariantError("the coordinator is used before it is attached to its shard")
         return self._shard
 
-    def _submit(self, group_id: str, action: Action, refused: Failed) -> None:
+    def _submit(self, group_id: str, action: Action, refused: Failed, request_bytes: int = 0) -> None:
         """Run an operation that may change the group's members. `refused` is called only if the operation did not begin; later results go to its
         step.
 
@@ -197,7 +197,7 @@ class GroupsMachine:
             else:
                 refused(error)
 
-        self.shard.submit(group_id, run, done, failed, shared=True)
+        self.shard.submit(group_id, run, done, failed, shared=True, request_bytes=request_bytes)
 
     def _later(self, delay_ms: int, group_id: str, action: Action) -> Callable[[], object]:
         fire = partial(self._fire, self._leadership, group_id, action)
@@ -220,7 +220,7 @@ class GroupsMachine:
             log.warning("group %r cannot rebalance: the stored state of all groups has reached its limit; delete unused groups", group_id[:100])
         raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
-    def join(self, request: JoinRequest, done: JoinDone) -> None:
+    def join(self, request: JoinRequest, done: JoinDone, request_bytes: int = 0) -> None:
         def action() -> Step | None:
             self._check_room(request.group_id, USUAL_NAME_BYTES, text_bytes(request.protocol_type), USUAL_NAME_BYTES)
             group = self.rebalancer.groups.get(request.group_id)
@@ -230,9 +230,9 @@ class GroupsMachine:
                 self._check_room(request.group_id, before, after, USUAL_MEMBER_BYTES)
             return self.rebalancer.join(request, partial(self._responses.send, done))
 
-        self._submit(request.group_id, action, lambda error: done(JoinResult(error.code, request.member_id)))
+        self._submit(request.group_id, action, lambda error: done(JoinResult(error.code, request.member_id)), request_bytes=request_bytes)
 
-    def sync(self, request: SyncRequest, done: SyncDone) -> None:
+    def sync(self, request: SyncRequest, done: SyncDone, request_bytes: int = 0) -> None:
         def action() -> Step | None:
             group = self.rebalancer.groups.get(request.group_id)
             if group is not None and group.state is GroupState.COMPLETING and group.leader == request.member_id:
@@ -240,9 +240,11 @@ class GroupsMachine:
                 self._check_room(request.group_id, before, after, USUAL_MEMBER_BYTES * len(group.members))
             return self.rebalancer.sync(request, partial(self._responses.send, done))
 
-        self._submit(request.group_id, action, lambda error: done(SyncResult(error.code)))
+        self._submit(request.group_id, action, lambda error: done(SyncResult(error.code)), request_bytes=request_bytes)
 
-    def heartbeat(self, group_id: str, generation_id: int, member_id: str, instance_id: str | None, done: Callable[[ErrorCode], None]) -> None:
+    def heartbeat(
+        self, group_id: str, generation_id: int, member_id: str, instance_id: str | None, done: Callable[[ErrorCode], None], request_bytes: int = 0
+    ) -> None:
         beat = partial(self.rebalancer.heartbeat, group_id, generation_id, member_id, instance_id)
 
         def failed(error: KafkaError) -> None:
@@ -255,9 +257,16 @@ class GroupsMachine:
                     code = refused.code
             done(code)
 
-        self.shard.submit(group_id, lambda: Outcome(beat()), done, failed, shared=True)
+        self.shard.submit(group_id, lambda: Outcome(beat()), done, failed, shared=True, request_bytes=request_bytes)
 
-    def leave(self, group_id: str, identities: Sequence[tuple[str, str | None]], done: Callable[[Sequence[ErrorCode]], None], failed: Failed) -> None:
+    def leave(
+        self,
+        group_id: str,
+        identities: Sequence[tuple[str, str | None]],
+        done: Callable[[Sequence[ErrorCode]], None],
+        failed: Failed,
+        request_bytes: int = 0,
+    ) -> None:
         """Remove members. `done` gets one error per identity, without waiting for the rebalance that follows."""
 
         def action() -> Step | None:
@@ -265,9 +274,9 @@ class GroupsMachine:
             done(errors)
             return step
 
-        self._submit(group_id, action, failed)
+        self._submit(group_id, action, failed, request_bytes=request_bytes)
 
-    def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed) -> None:
+    def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed, request_bytes: int = 0) -> None:
         """Commit offsets. Counts as a heartbeat of the member."""
 
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
@@ -276,12 +285,12 @@ class GroupsMachine:
                 self.rebalancer.on_commit(request.group_id, request.member_id)
             return outcome
 
-        self.shard.submit(request.group_id, run, done, failed, shared=True)
+        self.shard.submit(request.group_id, run, done, failed, shared=True, request_bytes=request_bytes)
 
-    def after_commits(self, group_id: str, then: Callable[[], None], failed: Failed) -> None:
+    def after_commits(self, group_id: str, then: Callable[[], None], failed: Failed, request_bytes: int = 0) -> None:
         """Call `then` when all earlier commits of the group are applied, so that a client that commits and fetches without waiting reads its own
         commits. A KafkaError raised by `then` goes to `failed`."""
-        self.shard.submit(group_id, lambda: Outcome(None), lambda _: then(), failed)
+        self.shard.submit(group_id, lambda: Outcome(None), lambda _: then(), failed, request_bytes=request_bytes)
 
     def fetch(self, group_id: str, wanted: Sequence[tuple[str, bytes, Sequence[int]]], require_stable: bool) -> list[list[FetchedOffset]]:
         """Return applied offsets; see `after_commits`. Raises KafkaError if this coordinator may not respond."""
@@ -293,17 +302,22 @@ class GroupsMachine:
         self._check_serving()
         return self.offsets.committed_partitions(group_id)
 
-    def delete_group(self, group_id: str, done: Callable[[None], None], failed: Failed) -> None:
+    def delete_group(self, group_id: str, done: Callable[[None], None], failed: Failed, request_bytes: int = 0) -> None:
         def deleted(response: None) -> None:
             self.rebalancer.drop(group_id)
             done(response)
 
-        self.shard.submit(group_id, self._deleter.delete_group(group_id).__next__, deleted, failed)
+        self.shard.submit(group_id, self._deleter.delete_group(group_id).__next__, deleted, failed, request_bytes=request_bytes)
 
     def delete_offsets(
-        self, group_id: str, partitions: Sequence[TopicPartition], done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed
+        self,
+        group_id: str,
+        partitions: Sequence[TopicPartition],
+        done: Callable[[dict[TopicPartition, ErrorCode]], None],
+        failed: Failed,
+        request_bytes: int = 0,
     ) -> None:
-        self.shard.submit(group_id, self._deleter.delete_offsets(group_id, partitions).__next__, done, failed)
+        self.shard.submit(group_id, self._deleter.delete_offsets(group_id, partitions).__next__, done, failed, request_bytes=request_bytes)
 
     def forget_topic(self, topic: str, topic_id: bytes) -> None:
         """Delete the offsets of a deleted topic. Offsets that are missed while leadership changes are never returned, because each contains its topic

@@ -2,25 +2,11 @@
 
 from __future__ import annotations
 
-from broker.memory import UNBOUNDED_BYTES, MemoryBudget, waiting_request_bytes
+from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 
 BACKLOG_BYTES = 512 * 1024 * 1024
 SMALL_BYTES = 16 * 1024
 FEW = 16
-
-
-class CurrentRequest:
-    """The request whose handler is running; `size_bytes` is 0 outside of handlers. The callbacks of its operations keep all of it alive."""
-
-    size_bytes = 0
-
-
-CURRENT_REQUEST = CurrentRequest()
-
-
-def operation_bytes(key: str) -> int:
-    """Approximate memory of an operation that is submitted now."""
-    return waiting_request_bytes(max(CURRENT_REQUEST.size_bytes, len(key)))
 
 
 class Backlog:

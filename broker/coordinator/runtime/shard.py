@@ -22,10 +22,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from broker.coordinator.runtime.backlog import Backlog, operation_bytes
+from broker.coordinator.runtime.backlog import Backlog
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
 from broker.coordinator.runtime.renewal import Renewal
 from broker.errors import ErrorCode, KafkaError
+from broker.memory import waiting_request_bytes
 from broker.partition.api import AppendResult
 from broker.partition.observer import ObservedLog
 from broker.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
@@ -209,18 +210,25 @@ class Shard:
         return self._leading
 
     def submit(
-        self, key: str, run: Callable[[], Outcome[R]], done: Callable[[R], None], failed: Callable[[KafkaError], None], shared: bool = False
+        self,
+        key: str,
+        run: Callable[[], Outcome[R]],
+        done: Callable[[R], None],
+        failed: Callable[[KafkaError], None],
+        shared: bool = False,
+        request_bytes: int = 0,
     ) -> None:
         """Run an operation when its turn comes. Then call exactly one of `done(response)`, when its records are applied, and `failed(error)`.
 
         `run` changes replicated state only through its records. An operation without records ends at once. A KafkaError raised by `run` or `done`
         goes to `failed`. Any other exception is logged, and `failed` gets UNKNOWN_SERVER_ERROR.
+        `request_bytes`: size of the client's request, which the callbacks keep alive.
         """
         error = self.refusal()
         if error is not ErrorCode.NONE:
             failed(KafkaError(error))
             return
-        operation = _Operation(key, run, done, failed, shared, operation_bytes(key))
+        operation = _Operation(key, run, done, failed, shared, waiting_request_bytes(max(request_bytes, len(key))))
         lock = self._locks.get(key)
         if not self.backlog.admits(operation.size_bytes, lock.writing + len(lock.queue) if lock is not None else 0):
             failed(KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "too many requests are waiting for the coordinators of this broker; try again"))

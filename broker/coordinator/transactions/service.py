@@ -132,7 +132,13 @@ class TransactionService:
         return self._parts.sender.leaders.leader_of(image.group_id)[0] if image is not None else -1
 
     def _run(
-        self, transactional_id: str, run: Run, done: Callable[[Answer], None], new_producer_id: int = NO_PRODUCER_ID, may_wait: bool = True
+        self,
+        transactional_id: str,
+        run: Run,
+        done: Callable[[Answer], None],
+        new_producer_id: int = NO_PRODUCER_ID,
+        may_wait: bool = True,
+        request_bytes: int = 0,
     ) -> None:
         """Run an operation of a coordinator on this node. Errors are returned in the answer."""
         try:
@@ -144,7 +150,7 @@ class TransactionService:
         def finish(answer: Answer) -> None:
             known = machine.transactions.get(transactional_id)
             if answer.error == ErrorCode.CONCURRENT_TRANSACTIONS and may_wait and known is not None and known.state in DECIDED:
-                again = partial(self._run, transactional_id, run, done, new_producer_id, False)
+                again = partial(self._run, transactional_id, run, done, new_producer_id, False, request_bytes=request_bytes)
                 self._leader_of(machine).when_idle(transactional_id, MARKERS_WAIT_MS, again)
             else:
                 done(answer)
@@ -159,9 +165,9 @@ class TransactionService:
             if producer_id is None:
                 done(Answer(ErrorCode.COORDINATOR_NOT_AVAILABLE))
             else:
-                self._run(transactional_id, run, done, producer_id, may_wait)
+                self._run(transactional_id, run, done, producer_id, may_wait, request_bytes=request_bytes)
 
-        machine.shard.submit(transactional_id, lambda: run(machine, new_producer_id), finish, failed)
+        machine.shard.submit(transactional_id, lambda: run(machine, new_producer_id), finish, failed, request_bytes=request_bytes)
 
     def _leader_of(self, machine: TransactionMachine) -> Leader:
         return self._leaders[machine.shard.index]
@@ -175,11 +181,18 @@ class TransactionService:
         self._run(transactional_id, lambda m, new_id: m.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms), done)
 
     def add_partitions(
-        self, transactional_id: str, producer: Producer, partitions: Collection[TopicPartition], done: Callable[[Answer], None]
+        self,
+        transactional_id: str,
+        producer: Producer,
+        partitions: Collection[TopicPartition],
+        done: Callable[[Answer], None],
+        request_bytes: int = 0,
     ) -> None:
         """AddPartitionsToTxn and AddOffsetsToTxn, for clients with transaction.version below 2."""
         now_ms = self._parts.wall_time_ms()
-        self._run(transactional_id, lambda m, _: m.add_partitions(transactional_id, producer, partitions, 0, now_ms), done)
+        self._run(
+            transactional_id, lambda m, _: m.add_partitions(transactional_id, producer, partitions, 0, now_ms), done, request_bytes=request_bytes
+        )
 
     def verify(
         self,
@@ -187,6 +200,7 @@ class TransactionService:
         producer: Producer,
         partitions: Collection[TopicPartition],
         done: Callable[[dict[TopicPartition, ErrorCode]], None],
+        request_bytes: int = 0,
     ) -> None:
         """AddPartitionsToTxn with verify_only. `done` gets an error code per partition."""
         found: dict[TopicPartition, ErrorCode] = {}
@@ -195,12 +209,19 @@ class TransactionService:
             found.update({partition: machine.verify(transactional_id, producer, partition) for partition in partitions})
             return Outcome(Answer())
 
-        self._run(transactional_id, run, lambda answer: done(found or dict.fromkeys(partitions, answer.error)))
+        self._run(transactional_id, run, lambda answer: done(found or dict.fromkeys(partitions, answer.error)), request_bytes=request_bytes)
 
-    def end(self, transactional_id: str, producer: Producer, commit: bool, client_version: int, done: Callable[[Answer], None]) -> None:
+    def end(
+        self, transactional_id: str, producer: Producer, commit: bool, client_version: int, done: Callable[[Answer], None], request_bytes: int = 0
+    ) -> None:
         """EndTxn. `client_version` 2 bumps the epoch."""
         now_ms = self._parts.wall_time_ms()
-        self._run(transactional_id, lambda m, new_id: m.end(transactional_id, producer, commit, client_version, new_id, now_ms), done)
+        self._run(
+            transactional_id,
+            lambda m, new_id: m.end(transactional_id, producer, commit, client_version, new_id, now_ms),
+            done,
+            request_bytes=request_bytes,
+        )
 
     def serve(self, sender: int, method: str, payload: bytes, reply: Callable[[bytes], None]) -> None:
         """Serve a request of `broker.coordinator.transactions.wire` from another node or this one. Calls `reply` once."""

@@ -330,13 +330,15 @@ class FakeTransactions:
     def init_producer(self, *call: Any) -> None:
         self._answer("init", *call)
 
-    def add_partitions(self, *call: Any) -> None:
+    def add_partitions(self, *call: Any, request_bytes: int) -> None:
         self._answer("add", *call)
 
-    def end(self, *call: Any) -> None:
+    def end(self, *call: Any, request_bytes: int) -> None:
         self._answer("end", *call)
 
-    def verify(self, transactional_id: str, producer: tuple[int, int], partitions: Sequence[Any], done: Callable[[Any], None]) -> None:
+    def verify(
+        self, transactional_id: str, producer: tuple[int, int], partitions: Sequence[Any], done: Callable[[Any], None], request_bytes: int = 0
+    ) -> None:
         self.calls.append(("verify", transactional_id, producer, partitions))
         done(dict.fromkeys(partitions, self.answer.error))
 

@@ -29,7 +29,7 @@ class Group:
         self.shard = self
         self.index = 0
 
-    def commit(self, request: CommitRequest, done: Callable[[Any], None], failed: Callable[[KafkaError], None]) -> None:
+    def commit(self, request: CommitRequest, done: Callable[[Any], None], failed: Callable[[KafkaError], None], request_bytes: int = 0) -> None:
         self.commits.append(request)
         if self.refuse is not None:
             failed(self.refuse)
