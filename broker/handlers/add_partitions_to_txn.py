@@ -12,6 +12,7 @@ from typing import Any
 
 from broker.coordinator.transactions.state import TopicPartition
 from broker.errors import ErrorCode
+from broker.io.steps import Steps
 from broker.network.request import REQUEST_BYTES_MAX, Request
 from broker.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
@@ -24,7 +25,6 @@ from broker.protocol._generated.add_partitions_to_txn import (
 )
 from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
-from broker.serving.long_responses import Steps
 from broker.serving.permissions import Access, Each, Limited, Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services

@@ -5,10 +5,10 @@ In a filter, null names and the codes of ANY match everything; MATCH finds all A
 
 from __future__ import annotations
 
-import asyncio
 from itertools import groupby
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import Steps
 from broker.network.request import Request
 from broker.protocol._generated.delete_acls import DeleteAclsFilter
 from broker.protocol._generated.describe_acls import AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse
@@ -17,19 +17,20 @@ from broker.serving.api import Api, only_code
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
-
-RESOURCES_PER_TURN = 1_000
+from broker.serving.turns import in_turns
 
 
 async def handle(services: Services, request: Request, body: DescribeAclsRequest) -> DescribeAclsResponse:
     check_active(services)
-    wanted = checked_filter(body)
+    return await in_turns(_describe(services, checked_filter(body)))
+
+
+def _describe(services: Services, wanted: AclFilter) -> Steps[DescribeAclsResponse]:
     resources: list[DescribeAclsResource] = []
     for (resource, pattern, name), acls in groupby(select(services.broker.image.acls, wanted), _resource_of):
         described = [AclDescription(principal=one.principal, host=one.host, operation=one.operation, permission_type=one.permission) for one in acls]
         resources.append(DescribeAclsResource(resource_type=resource, resource_name=name, pattern_type=pattern, acls=described))
-        if not len(resources) % RESOURCES_PER_TURN:
-            await asyncio.sleep(0)  # let other requests run
+        yield 2 + len(described)
     return DescribeAclsResponse(error_message=None, resources=resources)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from broker.io.steps import Steps
 from broker.network.request import Request
 from broker.protocol._generated.describe_log_dirs import (
     DescribeLogDirsPartition,
@@ -18,7 +19,7 @@ from broker.protocol._generated.describe_log_dirs import (
 )
 from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
-from broker.serving.long_responses import Build, Steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services

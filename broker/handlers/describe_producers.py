@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from broker.errors import ErrorCode
+from broker.io.steps import Steps, in_steps
 from broker.network.request import Request
 from broker.protocol._generated.describe_producers import (
     DescribeProducersRequest,
@@ -15,7 +16,7 @@ from broker.protocol._generated.describe_producers import (
 )
 from broker.security.acls import Operation
 from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.long_responses import Build, Steps, in_steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import Services

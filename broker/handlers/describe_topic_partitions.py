@@ -11,6 +11,7 @@ from bisect import bisect_left
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import Steps
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
@@ -24,7 +25,7 @@ from broker.protocol._generated.describe_topic_partitions import (
 )
 from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
-from broker.serving.long_responses import Build, Steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import allowed_operations, in_handler
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services

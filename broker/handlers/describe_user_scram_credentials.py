@@ -7,6 +7,7 @@ from functools import partial
 
 from broker.errors import ErrorCode
 from broker.handlers.alter_user_scram_credentials import MECHANISM_NAMES
+from broker.io.steps import Steps, in_steps
 from broker.network.request import Request
 from broker.protocol._generated.describe_user_scram_credentials import (
     CredentialInfo,
@@ -17,7 +18,7 @@ from broker.protocol._generated.describe_user_scram_credentials import (
 from broker.security.acls import Operation
 from broker.security.credentials import Credentials
 from broker.serving.api import Api
-from broker.serving.long_responses import Build, Steps, in_steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services

@@ -6,12 +6,12 @@ elections are refused: Raft never elects a replica that lacks acknowledged recor
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import LOOK, SEND, Steps
 from broker.metadata.image import PartitionImage
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
@@ -26,7 +26,7 @@ from broker.serving.api import Api, only_code
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
-from broker.serving.turns import STARTED_PER_TURN
+from broker.serving.turns import in_turns
 from wal.entry import META_TOPIC
 
 REQUEST_BYTES_MAX = 64 * 1024
@@ -36,7 +36,6 @@ _PREFERRED, _UNCLEAN = 0, 1
 _POLL_MS_MIN, _POLL_MS_MAX = 20, 1_000
 """A request can wait for thousands of partitions, so each is checked less and less often."""
 _REPEAT_MS = 1_000
-_CHECKED_PER_TURN = 250
 _TIMEOUT_MS_MIN, _TIMEOUT_MS_MAX = 100, 300_000
 _UNCLEAN_TEXT = (
     "Unclean leader election is not supported, because it loses acknowledged records. "
@@ -58,10 +57,10 @@ async def handle(services: Services, request: Request, body: ElectLeadersRequest
     topics: dict[str, ReplicaElectionResult] = {}
     transfers: list[tuple[PartitionImage, PartitionResult]] = []
     refuse = _refuse_unclean if body.election_type == _UNCLEAN else _refuse_preferred
-    async with services.long_responses.alone(request) if body.topic_partitions is None else nullcontext():
-        for count, (name, number) in enumerate(_asked(services, body), 1):
-            if count % _CHECKED_PER_TURN == 0:
-                await asyncio.sleep(0)
+
+    def check() -> Steps[None]:
+        for name, number in _asked(services, body):
+            yield LOOK
             topic = services.topic(name)
             partition = topic.partitions[number] if topic is not None and 0 <= number < len(topic.partitions) else None
             code, message = refuse(services, partition) if partition is not None else _UNKNOWN
@@ -71,6 +70,9 @@ async def handle(services: Services, request: Request, body: ElectLeadersRequest
             topics.setdefault(name, ReplicaElectionResult(topic=name)).partition_result.append(result)
             if partition is not None and not code:
                 transfers.append((partition, result))
+
+    async with services.long_responses.alone(request) if body.topic_partitions is None else nullcontext():
+        await in_turns(check())
     await _transfer(services, transfers, min(max(body.timeout_ms, _TIMEOUT_MS_MIN), _TIMEOUT_MS_MAX))
     return ElectLeadersResponse(replica_election_results=list(topics.values()))
 
@@ -121,11 +123,12 @@ async def _transfer(services: Services, waiting: list[tuple[PartitionImage, Part
     clock = broker.clock
     end_ms, poll_ms = clock.now_ms() + timeout_ms, _POLL_MS_MIN
     repeat_ms: dict[bytes, int] = {}
-    while waiting and clock.now_ms() < end_ms:
+
+    def ask() -> Steps[None]:
+        nonlocal waiting
         checked, waiting = waiting, []
-        for count, (partition, result) in enumerate(checked, 1):
-            if count % STARTED_PER_TURN == 0:
-                await asyncio.sleep(0)
+        for partition, result in checked:
+            yield SEND
             group, preferred = partition.group_id, partition.replicas[0]
             leader, _ = broker.leaders.leader_of(group)
             if leader == preferred:
@@ -134,6 +137,9 @@ async def _transfer(services: Services, waiting: list[tuple[PartitionImage, Part
             if leader >= 0 and clock.now_ms() >= repeat_ms.get(group, 0):
                 repeat_ms[group] = clock.now_ms() + _REPEAT_MS
                 broker.administration.transfer_leader(group, leader, preferred)
+
+    while waiting and clock.now_ms() < end_ms:
+        await in_turns(ask())
         if waiting:
             await sleep(clock, poll_ms)
             poll_ms = min(2 * poll_ms, _POLL_MS_MAX)

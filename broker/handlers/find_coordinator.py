@@ -7,13 +7,13 @@ response is COORDINATOR_NOT_AVAILABLE, and clients retry.
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import Any
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import Steps
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
 from broker.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
@@ -24,11 +24,11 @@ from broker.serving.isolation import is_cut_off
 from broker.serving.permissions import Access, Each, Limited, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from broker.serving.turns import in_turns
 from wal.entry import GroupId
 
 TOPICS = {0: GROUPS_TOPIC, 1: TRANSACTIONS_TOPIC}
 FIRST_VERSION_MANY_KEYS = 4
-CHARACTERS_PER_TURN = 50_000
 ELECTION_WAIT_MS = 1_500
 """librdkafka asks three times within 0.3 s. After three errors, `send_offsets_to_transaction` hangs, even beyond its timeout."""
 OUTAGE_MS = 10_000
@@ -74,13 +74,13 @@ async def handle(elections: _Elections, services: Services, request: Request, bo
     if len(keys) == 1 and (group := _partition_of(services.broker, topic, keys[0])) is not None:
         await elections.wait(services.broker, group)
     found: list[Coordinator] = []
-    hashed = 0
-    for key in keys:
-        hashed += len(key)
-        if hashed > CHARACTERS_PER_TURN:
-            hashed = 0
-            await asyncio.sleep(0)  # let other requests run
-        found.append(_find(services, request, topic, key))
+
+    def find_all() -> Steps[None]:
+        for key in keys:
+            found.append(_find(services, request, topic, key))
+            yield len(key) // 20  # for its hash
+
+    await in_turns(find_all())
     if len(found) == 1 and found[0].error_code and is_cut_off(services.broker):
         request.close_after = True  # librdkafka would repeat its request only here
     return FindCoordinatorResponse(coordinators=found) if many else _single(found[0])

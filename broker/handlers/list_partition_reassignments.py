@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from broker.errors import ErrorCode
+from broker.io.steps import Steps
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.network.request import Request
 from broker.protocol._generated.list_partition_reassignments import (
@@ -19,7 +20,7 @@ from broker.protocol._generated.list_partition_reassignments import (
 )
 from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
-from broker.serving.long_responses import Build, Steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import ELEMENTS_PER_STEP, Steps, advance
 from broker.metadata.image import TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
@@ -22,7 +23,7 @@ from broker.security.acls import Operation, Resource, Rights
 from broker.serving.api import Api, Split
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
-from broker.serving.long_responses import ELEMENTS_PER_STEP, Steps, advance, respond_if_short
+from broker.serving.long_responses import respond_if_short
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full

@@ -13,6 +13,7 @@ from typing import Any
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import FetchedOffset
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import ELEMENTS_PER_STEP, Steps, in_steps
 from broker.network.request import Request
 from broker.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
@@ -28,7 +29,6 @@ from broker.protocol._generated.offset_fetch import (
 from broker.security.acls import Operation, Resource
 from broker.serving.api import PARTITIONS, Api, Split
 from broker.serving.groups import coordinator, name_and_id
-from broker.serving.long_responses import ELEMENTS_PER_STEP, Steps, in_steps
 from broker.serving.permissions import Access, Each, Limited, Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import ZERO_ID, Services

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Sequence, Set
 
+from broker.io.steps import LOOK, TURN, Steps
 from broker.replicas.group_views import alive_nodes
 from raft.driver import Driver
 from raft.group import RaftGroup
 from wal.entry import GroupId
-
-GROUPS_PER_TURN = 200
 
 
 class Attention:
@@ -28,16 +27,16 @@ class Attention:
         self._seen: tuple[object, frozenset[int]] | None = None
         self._restless: dict[GroupId, None] = {}
 
-    def visit(self, look_at: Callable[[Sequence[RaftGroup]], None]) -> Iterator[None]:
+    def visit(self, look_at: Callable[[Sequence[RaftGroup]], None]) -> Steps[None]:
         """Call `look_at` with the selected groups, some in each turn of the event loop. Part of a job of `Housekeeping`."""
         driver = self._driver
         active, image, alive = driver.context.take_active(), self._image(), alive_nodes(driver)
         changed = self._seen is None or self._seen[0] is not image or self._seen[1] != alive
         selected = list(driver.groups if changed else self._restless | active)
         self._seen, self._restless, gone = (image, alive), {}, driver.peers.keys() - alive
-        for start in range(0, len(selected), GROUPS_PER_TURN):
+        for start in range(0, len(selected), TURN // LOOK):
             if start:
-                yield
-            groups = [driver.groups[group_id] for group_id in selected[start : start + GROUPS_PER_TURN] if group_id in driver.groups]
+                yield TURN
+            groups = [driver.groups[group_id] for group_id in selected[start : start + TURN // LOOK] if group_id in driver.groups]
             look_at(groups)
             self._restless.update((group.group_id, None) for group in groups if not self._is_at_rest(group, gone))

@@ -5,8 +5,9 @@ A sweep visits the partitions that know a producer or were active since the last
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
+from broker.io.steps import Steps
 from broker.memory import UNBOUNDED_BYTES
 from broker.partition.expiry import NODE_PRODUCERS_MAX, PRODUCER_BYTES, fair_share
 from broker.partition.partition import Partition
@@ -14,9 +15,6 @@ from raft.group import RaftGroup
 from wal.entry import GroupId
 
 SWEEP_MS = 10_000
-PRODUCERS_PER_TURN = 20_000
-PARTITION_AS_PRODUCERS = 20
-"""A visit takes about as long as a look at this many producers."""
 
 
 class ProducerSweep:
@@ -34,7 +32,7 @@ class ProducerSweep:
     def note_active(self, groups: Iterable[RaftGroup]) -> None:
         self._due.update((group.group_id, None) for group in groups)
 
-    def run(self, now_ms: int) -> Iterator[None]:
+    def run(self, now_ms: int) -> Steps[None]:
         """A job of `Housekeeping`."""
         if now_ms < self._next_ms:
             return
@@ -42,12 +40,8 @@ class ProducerSweep:
         partitions = [partition for group_id in self._due if (partition := self._partitions.get(group_id)) is not None]
         self._due = dict.fromkeys(partition.group_id for partition in partitions)  # after an error, the rest is still due
         share = fair_share([len(partition.producers.applied) for partition in partitions], self._producers_max)
-        looked_at = 0
         for partition in partitions:
-            if looked_at >= PRODUCERS_PER_TURN:
-                looked_at = 0
-                yield
             producers = len(partition.producers.applied)
-            looked_at += PARTITION_AS_PRODUCERS + producers
             if not (partition.tick(now_ms, share) or producers):
                 del self._due[partition.group_id]
+            yield 3 + producers // 8  # a look at a producer is very cheap

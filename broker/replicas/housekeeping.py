@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Sequence, Sized
 from functools import partial
 
+from broker.io.steps import Steps, run_steps
 from raft.api import Clock
 from raft.core.core import Role
 from raft.core.replica_id import node_of
@@ -22,8 +23,8 @@ REPLICAS_PER_INTERVAL = 2_000
 """With more replicas the jobs run less often, because some of them look at all replicas. This keeps the CPU usage of an idle node low."""
 LAG_WARNING_ENTRIES = 10_000
 
-Job = Callable[[int], Iterator[None] | None]
-"""Called with the time in ms. A job for many partitions is a generator: at each `yield` the event loop serves everything else that waits."""
+Job = Callable[[int], Steps[None] | None]
+"""Called with the time in ms. A job for many partitions returns its steps."""
 
 
 class Housekeeping:
@@ -59,29 +60,22 @@ class Housekeeping:
         self._running = False
 
     def _run(self) -> None:
-        self._continue(self._round())
+        run_steps(self._round(), self._clock.call_soon, lambda: self._running)
 
-    def _continue(self, steps: Iterator[None]) -> None:
-        if not self._running:
-            return
+    def _round(self) -> Steps[None]:
         try:
-            for _ in steps:
-                self._clock.call_soon(partial(self._continue, steps))
-                return
+            for job in self._jobs:
+                yield from job(self._clock.now_ms()) or ()
+            for position, job in enumerate(self._optional):
+                now = self._clock.now_ms()
+                if now >= self._resting.get(position, 0):
+                    yield from self._try(position, job, now)
         except Exception as error:  # noqa: BLE001 - an unexpected error ends the node
             self._fatal(error)
             return
         self._clock.call_later(INTERVAL_MS * (1 + len(self._replicas) // REPLICAS_PER_INTERVAL), self._run)
 
-    def _round(self) -> Iterator[None]:
-        for job in self._jobs:
-            yield from job(self._clock.now_ms()) or ()
-        for position, job in enumerate(self._optional):
-            now = self._clock.now_ms()
-            if now >= self._resting.get(position, 0):
-                yield from self._try(position, job, now)
-
-    def _try(self, position: int, job: Job, now: int) -> Iterator[None]:
+    def _try(self, position: int, job: Job, now: int) -> Steps[None]:
         def report(error: Exception) -> None:
             raise error  # in a callback of its own, so that the event loop counts and logs it
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from broker.io.links import Links
+from broker.io.steps import CHANGE, ELEMENTS_PER_STEP, Steps
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
@@ -36,7 +37,6 @@ ELECTIONS_FIRST_MS = 30_000
 """Leaderships do not return to their preferred leaders while many groups have none, but at most this long: those may never get one."""
 TRANSFERS_AT_ONCE = 200
 POLL_S = 0.02
-PARTITIONS_PER_TURN, TRANSFERS_PER_TURN = 2_000, 10
 
 
 class Leadership:
@@ -63,7 +63,7 @@ class Leadership:
         self._busy_since_ms = math.inf
         self._seen: tuple[object, int, frozenset[int]] | None = None  # topics, version of the leaders and live nodes at the last check of leaderships
 
-    def reconcile(self, now_ms: int) -> Iterator[None]:
+    def reconcile(self, now_ms: int) -> Steps[None]:
         """Plan and start the next steps for `__meta` and for all leaderships. Part of a job of `Housekeeping` on the leader of `__meta`."""
         image, alive, meta = self._image(), alive_nodes(self._driver), self._driver.groups[META_GROUP]
         if meta.serving and (step := self._reconciler.plan_meta(now_ms, image, view_of(meta), alive)) is not None:
@@ -78,8 +78,8 @@ class Leadership:
         for topic in image.topics.values() if looks else ():
             for partition in topic.partitions:
                 partitions += 1
-                if not partitions % PARTITIONS_PER_TURN:
-                    yield
+                if not partitions % ELEMENTS_PER_STEP:
+                    yield ELEMENTS_PER_STEP
                 leader, _ = self._leaders.leader_of(partition.group_id)
                 if leader == partition.replicas[0] or partition.replicas[0] not in alive:
                     self._reconciler.forget_failures(partition.group_id)
@@ -88,12 +88,11 @@ class Leadership:
         steps = self._reconciler.plan_leaders(now_ms, fit, partitions)
         if looks:
             self._seen = seen  # only now: after an error, the check is repeated
-        for count, step in enumerate(steps, 1):
+        for step in steps:
             if not meta.serving:
                 return
             self.carry_out(step)
-            if not count % TRANSFERS_PER_TURN:
-                yield
+            yield 5 * CHANGE
 
     def _may_move_leaders(self, now: tuple[object, int, frozenset[int]]) -> bool:
         """False if leaderships stay where they are, or if all preferred leaders led and nothing has changed."""

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from broker.errors import KafkaError
 from broker.io.links import Links
+from broker.io.steps import CHANGE, Steps
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
@@ -31,7 +32,6 @@ log = logging.getLogger("chronik_cluster")
 
 METHOD_IS_MEMBER = "group.is_member"
 CALL_TIMEOUT_MS = 3_000
-REMOVALS_PER_TURN = 10
 _MEMBER, _GONE, _UNKNOWN = b"\x01", b"\x00", b""
 
 
@@ -80,18 +80,17 @@ class Reassignments:
             if group.serving and group.group_id != META_GROUP and group.group_id not in self._busy:
                 self._lead(group, image)
 
-    def remove_moved(self) -> Iterator[None]:
+    def remove_moved(self) -> Steps[None]:
         """Do the next step of all removals from this node. Part of a job of `Housekeeping`."""
         image = self._image()
         if self._seen is not image.topics:
             self._seen = image.topics
             self._settled = {group: settled for group, settled in self._settled.items() if group[:16] in image.topics_by_id}
         own = [key for key in image.removals if key[1] == self._replicas.node]
-        for count, key in enumerate(own, 1):
+        for key in own:
             if key[0] not in self._busy and (replica := self._image().removals.get(key)) is not None:
                 self._remove(key[0], replica)
-            if not count % REMOVALS_PER_TURN:
-                yield
+            yield 5 * CHANGE
 
     # On the leader of a group
 

@@ -10,11 +10,12 @@ A replica is deleted only for an explicit record in `__meta`, never because it i
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
-from itertools import islice
 from types import MappingProxyType
 from typing import NamedTuple
 
+from broker.io.steps import CHANGE, Steps, run_steps
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import NO_LEADER, LeaderTable
 from broker.metadata.replication.membership import first_membership, own_replica
@@ -35,7 +36,6 @@ log = logging.getLogger("chronik_cluster")
 
 CREATED_PER_TURN = 20
 """New replicas in one turn of the event loop, which take some milliseconds."""
-REMOVED_PER_TURN = 50
 CONFIGS_KEPT = 32
 
 TopicConfigOf = Callable[[Mapping[str, str]], TopicConfig]
@@ -85,7 +85,7 @@ class Replicas:
         self._current = False  # True once the metadata image includes everything committed before this start
         self._image = MetadataImage()
         self._incomplete: dict[bytes, tuple[int, str]] = {}  # topics with missing replicas -> next partition to look at, `lost`
-        self._deleted: dict[GroupId, None] = {}  # hidden replicas that are about to be removed
+        self._deleted: OrderedDict[GroupId, None] = OrderedDict()  # hidden replicas that are about to be removed
         self._configs: dict[tuple[tuple[str, str], ...], TopicConfig] = {}  # by the settings of a topic
         self._isr: dict[GroupId, _PublishedIsr] = {}
         self._without_lease: dict[GroupId, None] = {}  # first leaders that serve, but are not published yet
@@ -155,17 +155,17 @@ class Replicas:
             running = bool(self._deleted)
             self._deleted.update((group_id, None) for group_id in self.hidden if group_id[:16] in new.deleting)
             if not running:
-                self._remove_some()
+                run_steps(self._remove_deleted(), self._soon)
 
-    def _remove_some(self) -> None:
-        """Remove some of the replicas of deleted topics; the others follow in the next turns."""
-        for group_id in list(islice(self._deleted, REMOVED_PER_TURN)):
-            del self._deleted[group_id]
+    def _remove_deleted(self) -> Steps[None]:
+        """Remove the replicas of deleted topics."""
+        while self._deleted:
+            group_id, _ = self._deleted.popitem(last=False)
             if group_id in self.groups:
                 self.remove(group_id, "its topic was deleted")
             self.leaders.remove(group_id)
-        if self._deleted:
-            self._soon(self._remove_some)
+            if self._deleted:
+                yield CHANGE
 
     def _hide(self, image: MetadataImage) -> None:
         """Take the partitions of deleted topics from clients and from all periodic work, and give back those of restored ones."""

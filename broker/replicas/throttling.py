@@ -15,6 +15,7 @@ import logging
 from collections.abc import Iterable, Mapping
 
 from broker.io.links import Links
+from broker.io.steps import LOOK, Steps, run_steps
 from broker.io.tasks import Tasks
 from broker.partition.partition import Partition
 from broker.replicas.move_limits import MoveLimits
@@ -33,7 +34,6 @@ METHOD_SHARE = "replication.share"
 CALL_TIMEOUT_MS = 2_000
 SHARE_LASTS_MS = 2_000
 """A node that has not asked for this time no longer copies."""
-UPDATED_PER_TURN = 250
 LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"
 
@@ -103,18 +103,15 @@ class Throttling:
         self._moves.update(own, now_ms)
         if not self._due:
             self._followers.clear()
-        self._due = self._due.copy() if self._due else list(self._listed)  # a new list ends the steps of the last call
-        self._update_some(self._due)
+        due = self._due = self._due.copy() if self._due else list(self._listed)  # a new list ends the steps of the last call
+        run_steps(self._round(due), self._driver.clock.call_soon, lambda: due is self._due and not self._driver.stopped)
 
-    def _update_some(self, due: list[GroupId]) -> None:
-        """One step of a round. The last one asks the followers for their rates."""
-        if due is not self._due or self._driver.stopped:
-            return
-        for _ in range(min(len(due), UPDATED_PER_TURN)):
+    def _round(self, due: list[GroupId]) -> Steps[None]:
+        """The last step asks the followers for their rates."""
+        while due:
             self.update(due.pop())
-        if due:
-            self._driver.clock.call_soon(lambda: self._update_some(due))
-            return
+            if due:
+                yield LOOK
         own = self._driver.identity.node
         for node in self._limits.keys() - self._followers - {own}:
             del self._limits[node]

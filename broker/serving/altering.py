@@ -9,7 +9,7 @@ from typing import NamedTuple
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.topic_names import check_topic_name
 from broker.serving.services import Services
-from broker.serving.turns import in_turns
+from broker.serving.turns import gathered
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 TIMEOUT_MS = 30_000
@@ -44,7 +44,7 @@ def unsupported_resource(resource_type: int) -> KafkaError:
 async def alter(services: Services, alterations: Sequence[Alteration], validate_only: bool, replace: bool) -> list[Outcome]:
     """Apply all alterations concurrently and independently. Returns the outcomes in their order."""
     times = Counter((alteration.resource_type, alteration.name) for alteration in alterations)
-    return await in_turns(_alter_one(services, alteration, times, validate_only, replace) for alteration in alterations)
+    return await gathered(_alter_one(services, alteration, times, validate_only, replace) for alteration in alterations)
 
 
 async def _alter_one(services: Services, alteration: Alteration, times: Counter[tuple[int, str]], validate_only: bool, replace: bool) -> Outcome:

@@ -6,49 +6,22 @@ is dropped, waits for other long ones, and is then built again in several turns 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Generator, Iterable
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from itertools import islice
-from typing import TypeVar
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import TURN, Steps, advance
 from broker.network.dispatcher import Dispatcher
 from broker.network.request import Request
 from broker.protocol.message import Message
 from broker.serving.codec_thread import CodecThread, encode_and_discard
 from broker.serving.turns import RankedLock, turn_of
 
-ELEMENTS_PER_TURN = 2_500
-ELEMENTS_PER_STEP = 500
 ELEMENT_BYTES = 8
 """Size of a request that takes as much memory, when it is decoded, as one element of a response."""
 WAITING_MAX = 5_000
 
-Built = TypeVar("Built")
-Steps = Generator[int, None, Built]
 Build = Callable[[], Steps[Message]]
-
-
-def in_steps(elements: Iterable[Built], weight: int = 1) -> Steps[list[Built]]:
-    """`yield from in_steps(elements)` is `list(elements)`. What they are made from must not change meanwhile. Each counts `weight` times."""
-    found: list[Built] = []
-    rest = iter(elements)
-    while more := list(islice(rest, ELEMENTS_PER_STEP // weight)):
-        yield weight * len(more)
-        found += more
-    return found
-
-
-def advance(steps: Steps[Built]) -> Built | None:
-    """Do the work of one turn. Returns the response if it is complete."""
-    count = 0
-    try:
-        while count <= ELEMENTS_PER_TURN:
-            count += next(steps)
-    except StopIteration as end:
-        response: Built = end.value
-        return response
-    return None
 
 
 def respond_if_short(request: Request, steps: Steps[Message | bytes]) -> bool:
@@ -96,7 +69,7 @@ class LongResponses:
         size = 0
         while not request.connection.closed:
             await turn_of(request)
-            size += ELEMENTS_PER_TURN * ELEMENT_BYTES
+            size += TURN * ELEMENT_BYTES
             response = advance(steps)
             if isinstance(response, bytes):
                 return response

@@ -8,12 +8,13 @@ from functools import partial
 from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import Steps
 from broker.network.request import REQUEST_BYTES_MAX, Handler, Request, Route
 from broker.protocol.api_keys import APIS
 from broker.protocol.message import Message, Structure
 from broker.serving.api import ANY_SIZE, Api, Body
 from broker.serving.large_requests import SPLIT_BYTES_MAX, LargeRequests
-from broker.serving.long_responses import Build, Steps
+from broker.serving.long_responses import Build
 from broker.serving.permissions import Access, Finish, Limited
 from broker.serving.services import Services
 

@@ -1,4 +1,4 @@
-"""Runs one coroutine per element of a large request, without blocking the event loop."""
+"""Makes the coroutines of requests wait for their turn."""
 
 from __future__ import annotations
 
@@ -8,24 +8,31 @@ from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from broker.io.steps import SEND, Steps, await_steps
 from broker.network.request import Request
-
-STARTED_PER_TURN = 100
 
 Result = TypeVar("Result")
 
 
-async def in_turns(work: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
-    """Run coroutines concurrently and return their results in order, like asyncio.gather. At most STARTED_PER_TURN start in one turn of the loop.
+async def in_turns(steps: Steps[Result]) -> Result:
+    """Do long work of a handler, and let other requests run in between."""
+    return await await_steps(steps, lambda: asyncio.sleep(0))
+
+
+async def gathered(work: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
+    """Run coroutines concurrently and return their results in order, like asyncio.gather. They are started in steps.
 
     If one raises, the others are cancelled.
     """
     tasks: list[asyncio.Task[Result]] = []
-    try:
+
+    def start() -> Steps[None]:
         for one in work:
             tasks.append(asyncio.get_running_loop().create_task(one))
-            if len(tasks) % STARTED_PER_TURN == 0:
-                await asyncio.sleep(0)
+            yield SEND
+
+    try:
+        await in_turns(start())
         return [await task for task in tasks]
     finally:
         for task in tasks:

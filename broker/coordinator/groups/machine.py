@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, count
 from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
@@ -20,12 +20,12 @@ from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult,
 from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset, OffsetManager, TopicPartition
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
 from broker.coordinator.groups.records import StoredGroup
-from broker.coordinator.groups.responses import Responses
 from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
 from broker.coordinator.runtime.machine import Applied, Outcome, Write
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import LOOK, PacedCalls, Steps, run_steps
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import text_bytes
 from raft.api import Clock
@@ -35,7 +35,6 @@ log = logging.getLogger("chronik_cluster")
 
 R = TypeVar("R")
 _NOT_NOW = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR)
-GROUPS_PER_TURN = 200
 BACKGROUND_WAITS_MAX = 50
 """How often work on all groups waits for room in the backlog. Meanwhile it keeps a list of their ids."""
 WARN_EVERY_MS = 60_000
@@ -103,7 +102,7 @@ class GroupsMachine:
         self._clock = clock
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
-        self._responses = Responses(clock)
+        self._responses = PacedCalls(clock)
         self._warn_at_ms = 0
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
@@ -367,18 +366,20 @@ class GroupsMachine:
 
     def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""
-        leadership, group_ids = self._leadership, list(self.state.entries)
+        leadership, group_ids, waits = self._leadership, list(self.state.entries), count()
 
-        def next_groups(waits: int = 0) -> None:
+        def submit_all() -> Steps[None]:
+            while group_ids:
+                group_id = group_ids.pop()
+                self.shard.submit(group_id, run(group_id).__next__, lambda _: None, lambda _: None)
+                yield LOOK
+
+        def with_room(turn: Callable[[], None]) -> None:
             if self._leadership != leadership:
                 return
-            if self.shard.backlog.crowded and waits < BACKGROUND_WAITS_MAX:
-                self._clock.call_later(TIMER_RETRY_MS, partial(next_groups, waits + 1))
-                return
-            for group_id in group_ids[-GROUPS_PER_TURN:]:
-                self.shard.submit(group_id, run(group_id).__next__, lambda _: None, lambda _: None)
-            del group_ids[-GROUPS_PER_TURN:]
-            if group_ids:
-                self._clock.call_soon(partial(next_groups, waits))
+            if self.shard.backlog.crowded and next(waits) < BACKGROUND_WAITS_MAX:
+                self._clock.call_later(TIMER_RETRY_MS, partial(with_room, turn))
+            else:
+                turn()
 
-        next_groups()
+        with_room(partial(run_steps, submit_all(), lambda turn: self._clock.call_soon(partial(with_room, turn))))

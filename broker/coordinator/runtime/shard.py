@@ -26,6 +26,7 @@ from broker.coordinator.runtime.backlog import Backlog
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
 from broker.coordinator.runtime.renewal import Renewal
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import CHANGE, TURN
 from broker.memory import waiting_request_bytes
 from broker.partition.api import AppendResult
 from broker.partition.observer import ObservedLog
@@ -42,7 +43,7 @@ GATHER_BYTES = 128 * 1024
 """Size of an append. Its records are applied at once, and take some 10 ms."""
 APPENDED_TOGETHER_MAX = 200
 """Operations that are written together, and get their responses in the same turn of the event loop."""
-RUN_PER_TURN = 50
+RUN_PER_TURN = TURN // CHANGE
 """Waiting operations of a key that run in one turn of the event loop."""
 REPLICAS_WAIT_MS = 2_500
 """An append that is committed but not on min.insync.replicas fails after one to two of these intervals (Kafka: offsets.commit.timeout.ms, 5 s)."""

@@ -6,7 +6,7 @@ only sleep and retry. Loop thread only; no asyncio.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -23,12 +23,12 @@ from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSI
 from broker.coordinator.transactions.verifier import Verifier
 from broker.coordinator.transactions.wire import METHOD_MARKERS, decode_questions, encode_errors
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import CHANGE, Steps, run_steps
 from broker.partition.verification import TransactionQuestion
 from broker.settings import int_setting
 from raft.api import Clock
 
 MARKERS_WAIT_MS = 200
-ABORTS_PER_TURN, ABORTED_PARTITIONS_PER_TURN = 50, 5_000
 TICK_MS = 1_000
 EXPIRY_TICKS = 60
 
@@ -101,19 +101,15 @@ class TransactionService:
         self._ticks += 1
         expiration_ms = int_setting(self._parts.settings, "transactional.id.expiration.ms")
         leaders = self._leading_here()
-        self._abort_in_turns(transaction for leader in leaders for transaction in leader.take_timed_out())
+        run_steps(self._abort_all(leaders), self._clock.call_soon)
         if self._ticks % EXPIRY_TICKS == 0:
             for leader in leaders:
                 leader.expire(expiration_ms)
 
-    def _abort_in_turns(self, timed_out: Iterator[Transaction]) -> None:
-        partitions = 0
-        for count, transaction in enumerate(timed_out, 1):
+    def _abort_all(self, leaders: list[Leader]) -> Steps[None]:
+        for transaction in (one for leader in leaders for one in leader.take_timed_out()):
             self._abort_timed_out(transaction.transactional_id, (transaction.producer_id, transaction.epoch))
-            partitions += len(transaction.partitions)
-            if count >= ABORTS_PER_TURN or partitions >= ABORTED_PARTITIONS_PER_TURN:
-                self._clock.call_soon(lambda: self._abort_in_turns(timed_out))
-                return
+            yield max(CHANGE, len(transaction.partitions) // 2)
 
     def _abort_timed_out(self, transactional_id: str, producer: Producer) -> None:
         now_ms = self._parts.wall_time_ms()

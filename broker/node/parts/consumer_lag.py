@@ -7,6 +7,7 @@ commit of each partition, so `stalled` and `warning` take some commits to appear
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 import msgspec
 
@@ -14,6 +15,7 @@ from broker.coordinator.groups.lag import Commit, History, LagStatus
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.records import StoredOffset
 from broker.io.links import Links
+from broker.io.steps import LOOK, Steps, await_steps
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import sleep
@@ -24,7 +26,6 @@ from wal.entry import GroupId
 METHOD_LAG = "group.lag"
 INTERVAL_MS = 5_000
 """Consumers commit every five seconds by default."""
-OFFSETS_PER_TURN = 500
 OFFSETS_PER_SECOND = 500
 """With more than 2,500 offsets, there is more time between two rounds."""
 OFFSETS_MAX = 20_000
@@ -106,16 +107,19 @@ class ConsumerLag:
 
     async def refresh(self) -> None:
         """Look at all groups once."""
-        watched, states = await self._collect()
+        pause = partial(sleep, self._clock, 0)
+        watched, states = await await_steps(self._collect(), pause)
         wanted = {(one.id, one.value.offset if self._time_of(one) is None else -1) for one in watched}
         found = await self._ends.find(sorted(wanted))
+        await await_steps(self._judge_all(watched, states, found), pause)
+
+    def _judge_all(self, watched: list[_Watched], states: dict[str, str], found: Mapping[tuple[GroupId, int], End]) -> Steps[None]:
         ends = {group: end.high_watermark for (group, _), end in found.items()}
         by_group: dict[str, list[PartitionLag]] = {group: [] for group in states}
         worst = dict.fromkeys(states, LagStatus.OK)
         histories, times = {}, {}
-        for place, one in enumerate(watched):
-            if place and not place % OFFSETS_PER_TURN:
-                await sleep(self._clock, 0)
+        for one in watched:
+            yield LOOK
             key = one.group, one.topic, one.partition
             history = histories[key] = self._histories.get(key) or History()
             time_ms = self._time_of(one)
@@ -135,16 +139,13 @@ class ConsumerLag:
         offset, time_ms = self._times.get((one.group, one.topic, one.partition), (-1, -1))
         return time_ms if offset == one.value.offset else None
 
-    async def _collect(self) -> tuple[list[_Watched], dict[str, str]]:
+    def _collect(self) -> Steps[tuple[list[_Watched], dict[str, str]]]:
         """The committed offsets of existing topics, and the state of each group."""
         watched: list[_Watched] = []
         states: dict[str, str] = {}
-        turn = 0
         for machine in self._coordinators():
             for group, entry in list(machine.state.entries.items()):
-                if len(watched) >= turn + OFFSETS_PER_TURN:
-                    turn = len(watched)
-                    await sleep(self._clock, 0)
+                before = len(watched)
                 members = machine.rebalancer.find(group)
                 states[group] = members.state.value if members is not None else "Empty"
                 topics = self._image().topics
@@ -152,6 +153,7 @@ class ConsumerLag:
                     topic = topics.get(name)
                     if topic is not None and 0 <= number < len(topic.partitions) and value.topic_id in (b"", topic.topic_id):
                         watched.append(_Watched(group, name, number, topic.partitions[number].group_id, value))
+                yield LOOK * (len(watched) - before)
         return watched[:OFFSETS_MAX], states
 
     def _judge(self, one: _Watched, history: History, end_offset: int, time_ms: int) -> tuple[LagStatus, PartitionLag]:

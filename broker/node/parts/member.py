@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
 from broker.io.links import Links
+from broker.io.steps import Steps
 from broker.metadata.image import MetadataImage
 from broker.metadata.joining.identity import Identity
 from broker.metadata.operations.draft import ControllerPolicy
@@ -207,7 +208,7 @@ class Member:
             return True
         return self._reassignments.is_settled(group) and self.replicas.is_stable(group, gone)
 
-    def _watch_groups(self, _now_ms: int) -> Iterator[None]:
+    def _watch_groups(self, _now_ms: int) -> Steps[None]:
         return self.attention.visit(self._look_at)
 
     def _look_at(self, groups: Sequence[RaftGroup]) -> None:
@@ -240,7 +241,7 @@ class Member:
     def _agree(self, now_ms: int) -> None:
         self._agreement.run(now_ms, self.replicas.by_id)
 
-    def _reconcile(self, now_ms: int) -> Iterator[None]:
+    def _reconcile(self, now_ms: int) -> Steps[None]:
         if self._base.machine.serving:
             yield from self.leadership.reconcile(now_ms)
 

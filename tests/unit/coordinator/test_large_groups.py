@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.coordinator.groups import machine, offsets
-from broker.coordinator.groups.responses import SENT_PER_TURN
 from broker.errors import ErrorCode
+from broker.io.steps import SEND, TURN
 from tests.unit.coordinator.support import Answer, Groups
 from tests.unit.coordinator.test_offsets import marker
 from tests.unit.security.test_acls import steps
@@ -57,10 +57,10 @@ def test_a_join_does_not_look_at_the_strategies_of_all_members() -> None:
 
 def test_the_members_of_a_large_group_get_their_responses_in_several_turns() -> None:
     groups = Groups()
-    leader, *others = groups.stable_group(SENT_PER_TURN + 10)
+    leader, *others = groups.stable_group(TURN // SEND + 10)
     joins = [groups.join(member=one.member_id, metadata=b"new") for one in others]
     groups.machine.leave("g", [(leader.member_id, None)], Answer(), Answer().fail)
-    assert sum(join.done for join in joins) == SENT_PER_TURN
+    assert sum(join.done for join in joins) == TURN // SEND
     groups.clock.turn()
     assert {join.value.generation_id for join in joins} == {2}
 

@@ -9,11 +9,11 @@ import pytest
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.deleting import Deleter
-from broker.coordinator.groups.machine import GROUPS_PER_TURN
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.errors import ErrorCode, KafkaError
+from broker.io.steps import LOOK, TURN
 from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -295,7 +295,7 @@ class TestReplicas:
 
 
 def test_background_work_runs_on_a_few_groups_per_turn(groups: Groups, monkeypatch: pytest.MonkeyPatch) -> None:
-    many = 5 * GROUPS_PER_TURN
+    many = 5 * TURN // LOOK
     for number in range(many):
         groups.commit_later(1, f"g{number}")
     groups.clock.turn()
@@ -308,7 +308,7 @@ def test_background_work_runs_on_a_few_groups_per_turn(groups: Groups, monkeypat
 
     monkeypatch.setattr(Deleter, "forget_topic", forget)
     groups.machine.forget_topic("t", TOPIC_ID)
-    assert len(done) == GROUPS_PER_TURN
+    assert len(done) == TURN // LOOK
     groups.clock.turn()
     assert len(set(done)) == many and not groups.machine.state.entries
 

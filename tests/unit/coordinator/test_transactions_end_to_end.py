@@ -16,6 +16,7 @@ from broker.coordinator.transactions.markers import MarkerReceiver
 from broker.coordinator.transactions.records import encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, TransactionState
 from broker.errors import ErrorCode
+from broker.io.steps import CHANGE
 from broker.metadata.image import MetadataImage, TrashedTopic
 from broker.partition.verification import TransactionGate
 from broker.records.batch import TRANSACTIONAL_BIT
@@ -400,13 +401,13 @@ def test_a_deleted_topic_without_leader_does_not_delay_later_transactions() -> N
 
 def test_large_transactions_time_out_in_turns_and_log_little(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     caplog.set_level("INFO")
-    monkeypatch.setattr("broker.coordinator.transactions.service.ABORTED_PARTITIONS_PER_TURN", 100)
+    monkeypatch.setattr("broker.io.steps.TURN", 2 * CHANGE)
     world = World(3, bumps=True, loss=0)
     world.exists = False
     Client(world).init()
     service = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader]
     (machine,) = service.coordinators.leading()
-    partitions = frozenset(("deleted", number) for number in range(100))
+    partitions = frozenset(("deleted", number) for number in range(200))
     large = [Transaction(str(number) * 30_000, 7 + number, 0, TransactionState.ONGOING, 0, partitions) for number in range(3)]
     writes = [Write(encode_key(one.transactional_id), encode_value(one)) for one in large]
     aborted: list[int] = []

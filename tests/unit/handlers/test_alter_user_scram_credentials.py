@@ -7,6 +7,7 @@ from typing import Any
 from broker.errors import ErrorCode, KafkaError
 from broker.handlers import describe_user_scram_credentials
 from broker.handlers.alter_user_scram_credentials import CHANGES_MAX
+from broker.io.steps import advance
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import AlterCredentials
 from broker.metadata.records import CredentialChanged
@@ -22,7 +23,6 @@ from broker.protocol._generated.describe_user_scram_credentials import (
     UserName,
 )
 from broker.security.credentials import SHA_256, SHA_512, is_password, new_credential, salted_password
-from broker.serving.long_responses import advance
 from tests.unit.handlers.fakes import World
 
 

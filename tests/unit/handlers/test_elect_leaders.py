@@ -9,6 +9,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.handlers import elect_leaders
+from broker.io.steps import LOOK
 from broker.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, PartitionResult, TopicPartitions
 from tests.unit.handlers.fakes import World, decode_answer
 
@@ -82,7 +83,7 @@ async def test_a_long_response_is_built_in_several_turns(world: World, monkeypat
         return PartitionResult(**fields)
 
     monkeypatch.setattr(elect_leaders, "PartitionResult", result)
-    monkeypatch.setattr(elect_leaders, "_CHECKED_PER_TURN", 4)
+    monkeypatch.setattr("broker.io.steps.TURN", 4 * LOOK)
     assert len(await elect(world, [TopicPartitions(topic="nope", partitions=list(range(10)))])) == 10
     assert events.index("other work") <= 4
 

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from broker.coordinator.groups.machine import GroupListing
+from broker.io.steps import TURN
 from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
-from broker.serving.long_responses import ELEMENTS_PER_TURN
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, stable_member
 
@@ -37,7 +37,7 @@ async def test_groups_of_other_coordinators_are_not_listed(groups: GroupWorld, c
 async def test_other_requests_are_handled_while_many_groups_are_listed(groups: GroupWorld, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     coordinators = groups.broker.coordination.groups
     (machine,) = coordinators.leading()
-    listed = [GroupListing(f"g{number}", "consumer", "Empty") for number in range(ELEMENTS_PER_TURN)]
+    listed = [GroupListing(f"g{number}", "consumer", "Empty") for number in range(TURN)]
     monkeypatch.setattr(type(machine), "list_groups", lambda _: listed)
     monkeypatch.setattr(type(coordinators), "leading", lambda _: [machine] * 6)
     encode, threads, turns = ListGroupsResponse.encode, [], 0
@@ -56,5 +56,5 @@ async def test_other_requests_are_handled_while_many_groups_are_listed(groups: G
     counting = asyncio.ensure_future(count())
     answer = await client.acall(ListGroupsRequest(), ListGroupsResponse, 5)
     counting.cancel()
-    assert len(answer.groups) == 6 * ELEMENTS_PER_TURN
+    assert len(answer.groups) == 6 * TURN
     assert turns >= 3 and threads != [threading.main_thread()]

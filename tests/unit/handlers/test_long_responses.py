@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from broker.errors import ErrorCode
+from broker.io.steps import TURN
 from broker.partition.producers import ProducerDescription
 from broker.protocol._generated import (
     add_partitions_to_txn,
@@ -22,12 +23,11 @@ from broker.protocol._generated import (
 )
 from broker.protocol.message import Message
 from broker.serving import large_requests, long_responses
-from broker.serving.long_responses import ELEMENTS_PER_TURN
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import GroupWorld, joined_member
 
-MANY = 2 * ELEMENTS_PER_TURN
+MANY = 2 * TURN
 ALL_TOPICS = metadata.MetadataRequest(topics=None)
 
 

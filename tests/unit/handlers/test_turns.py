@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from broker.serving.turns import STARTED_PER_TURN, in_turns
+from broker.io.steps import SEND, TURN
+from broker.serving.turns import gathered
 
 
 async def test_other_callbacks_run_while_many_tasks_are_started() -> None:
@@ -19,12 +20,12 @@ async def test_other_callbacks_run_while_many_tasks_are_started() -> None:
 
     async def others() -> None:
         nonlocal turns
-        while started < 10 * STARTED_PER_TURN:
+        while started < 10 * TURN // SEND:
             turns += 1
             await asyncio.sleep(0)
 
     other = asyncio.create_task(others())
-    assert await in_turns(work(number) for number in range(10 * STARTED_PER_TURN)) == list(range(10 * STARTED_PER_TURN))
+    assert await gathered(work(number) for number in range(10 * TURN // SEND)) == list(range(10 * TURN // SEND))
     await other
     assert turns >= 10
 
@@ -42,5 +43,5 @@ async def test_an_error_cancels_the_remaining_tasks() -> None:
             ended.set()
 
     with pytest.raises(ValueError):
-        await in_turns([fail(), wait()])
+        await gathered([fail(), wait()])
     await ended.wait()

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from broker.replicas.attention import GROUPS_PER_TURN, Attention
+from broker.io.steps import LOOK, TURN
+from broker.replicas.attention import Attention
 
 
 class Partitions:
@@ -70,15 +71,15 @@ def test_all_are_looked_at_when_the_metadata_has_changed_and_when_a_node_is_lost
 
 def test_thousands_of_groups_are_looked_at_in_several_turns(partitions: Partitions) -> None:
     assert partitions.pauses == 0
-    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(2 * GROUPS_PER_TURN)})
+    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(2 * TURN // LOOK)})
     partitions.image = object()
     assert partitions.select() == list(partitions.groups) and partitions.pauses == 2
 
 
 def test_a_group_that_is_closed_between_two_turns_is_left_out(partitions: Partitions) -> None:
-    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(GROUPS_PER_TURN)})
+    partitions.groups.update({b"%d" % number: SimpleNamespace(group_id=b"%d" % number) for number in range(TURN // LOOK)})
     partitions.image = object()
     seen: list[Any] = []
     for _ in partitions.attention.visit(seen.extend):
         partitions.groups.clear()
-    assert len(seen) == GROUPS_PER_TURN
+    assert len(seen) == TURN // LOOK

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from broker.io.steps import advance
 from broker.partition.expiry import NODE_PRODUCERS_MAX
 from broker.replicas.expiry import SWEEP_MS, ProducerSweep
 
@@ -37,7 +38,7 @@ class Node:
 def test_expired_producers_are_searched_in_several_turns_and_share_the_limit_of_the_node() -> None:
     node = Node(*[50_000] * 40)
     steps = node.sweep.run(0)
-    next(steps)
+    advance(steps)
     assert len(node.ticks) == 1
     list(steps)
     assert node.ticks == [(number, NODE_PRODUCERS_MAX // 40) for number in range(40)]

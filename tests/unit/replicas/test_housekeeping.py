@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from broker.io.steps import TURN, Steps
 from broker.replicas.housekeeping import INTERVAL_MS, LAG_WARNING_ENTRIES, RETRY_MS, Housekeeping, LagWarnings
 from raft.core.core import Role
 from tests.clock import ManualClock
@@ -49,8 +49,8 @@ def test_an_unexpected_error_of_an_optional_job_neither_ends_the_node_nor_the_ot
 
 
 def test_an_optional_job_may_also_fail_in_a_later_turn() -> None:
-    def long_job(_now_ms: int) -> Iterator[None]:
-        yield
+    def long_job(_now_ms: int) -> Steps[None]:
+        yield TURN
         raise KeyError
 
     clock = ManualClock()
@@ -100,11 +100,11 @@ def test_the_event_loop_runs_between_the_steps_of_a_job() -> None:
     clock = ManualClock()
     order: list[str] = []
 
-    def long_job(_now_ms: int) -> Iterator[None]:
+    def long_job(_now_ms: int) -> Steps[None]:
         for step in ("first", "second"):
             order.append(step)
             clock.call_soon(lambda: order.append("heartbeat"))
-            yield
+            yield TURN
 
     housekeeping = Housekeeping(clock, (long_job, lambda _: order.append("next job")), lambda error: None)
     housekeeping.start()

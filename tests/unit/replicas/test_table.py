@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from broker.io.steps import CHANGE, TURN
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
 from broker.metadata.records import (
@@ -21,7 +22,7 @@ from broker.metadata.records import (
     TopicRestored,
     TopicTrashed,
 )
-from broker.replicas.table import CREATED_PER_TURN, REMOVED_PER_TURN, Replicas
+from broker.replicas.table import CREATED_PER_TURN, Replicas
 from raft.core.core import Role
 from raft.core.membership import Membership, decode, encode
 from raft.core.replica_id import replica_of
@@ -331,10 +332,10 @@ def test_thousands_of_deleted_replicas_are_hidden_at_once_and_removed_in_several
     world = World(monkeypatch, node=3)
     world.see(image_of(*brokers(3)))
     world.replicas.metadata_is_current(world.image)
-    world.change(TopicCreated("t", topic_id(1), TOPIC.partitions * (2 * REMOVED_PER_TURN + 1)))
+    world.change(TopicCreated("t", topic_id(1), TOPIC.partitions * (2 * TURN // CHANGE + 1)))
     world.clock.turn()
     world.change(TopicDeleted(topic_id(1), "t", 1, (1, 2, 3)))
-    assert world.replicas.by_id == world.replicas.by_name == {} and len(world.store.groups) == REMOVED_PER_TURN + 1
+    assert world.replicas.by_id == world.replicas.by_name == {} and len(world.store.groups) == TURN // CHANGE + 1
     world.change(TopicCreated("t", topic_id(2), TOPIC.partitions))
     world.clock.turn()
     assert list(world.store.groups) == [group_id(topic_id(2), 0)] and world.replicas.hidden == {}

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from broker.io.steps import LOOK
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.records import PartitionMove, PartitionSpec, ReplicasAssigned, TaskEnded, TaskStarted, TopicCreated
@@ -116,7 +117,7 @@ def test_a_replica_that_the_partition_needs_is_not_throttled(broker: Broker) -> 
 
 def test_many_partitions_are_updated_in_steps(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
     """A second call during a round adds one step, and no second round."""
-    monkeypatch.setattr("broker.replicas.throttling.UPDATED_PER_TURN", 2)
+    monkeypatch.setattr("broker.io.steps.TURN", 2 * LOOK)
     stage = broker.stage
     for group in map(stage.open, range(10, 18)):
         stage.lead(group)
