@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -16,11 +17,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
-from confluent_kafka.admin import AdminClient
 
 import chronik
 from benchmarks.ports import free_base, free_ports
-from tests.integration.support import ADMIN, consume, make_topic, produce, producer_of
+from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 
 
@@ -259,8 +259,10 @@ def test_dev_starts_three_nodes_reports_a_crash_and_stops_all(tmp_path: Path) ->
         os.kill(pids[1], signal.SIGKILL)
         assert f"pid {pids[1]}" in dev.said("died")
         dev.said("stays down")
-        admin = AdminClient({"bootstrap.servers": f"{nodes[0]['kafka']},{nodes[2]['kafka']}", **ADMIN})
-        wait_until("the others to go on without it", lambda: set(admin.list_topics(timeout=5).brokers) == {1, 3})
+        for other in (1, 3):
+            log = tmp_path / f"node-{other}" / "node.log"
+            wait_until(f"node {other} to miss it", lambda log=log: re.search("node 2 .*(lost|unreachable)", log.read_text()))
+        assert answers(dev.base) and answers(dev.base + 20)
         assert alive(pids[0]) and alive(pids[2])
     finally:
         code = dev.stop()

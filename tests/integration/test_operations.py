@@ -152,6 +152,7 @@ def test_a_stopped_node_is_removed_and_a_running_one_is_not(own_cluster: Process
 
 
 def test_without_a_quorum_changes_are_refused_with_the_count(own_cluster: ProcessCluster) -> None:
+    wait_until_in_sync(own_cluster)
     one, *others = own_cluster.nodes.values()
     for node in others:
         node.kill()

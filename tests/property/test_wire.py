@@ -14,7 +14,7 @@ from raft import wire
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
 from raft.wire import Batch, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
-from wal.entry import Entry, EntryKind, GroupId, group_id
+from wal.entry import RANGE_BYTES, Entry, EntryKind, GroupId, group_id
 from wal.errors import InvariantError
 
 number = st.integers(0, 2**63 - 1)
@@ -26,11 +26,15 @@ envelope = st.builds(NodeIdentity, st.binary(min_size=16, max_size=16), small, s
 @st.composite
 def entries_behind(draw: st.DrawFn, index: int) -> list[Entry]:
     result = []
-    for position in range(draw(st.integers(0, 4))):
+    for _ in range(draw(st.integers(0, 4))):
         chunks = draw(st.lists(st.binary(max_size=60), max_size=3))
-        payload = b"".join(chunks)
         kind = draw(st.sampled_from(EntryKind))
-        result.append(Entry(draw(number), index + 1 + position, kind, chunks, len(payload), crc32c(payload), draw(number), draw(small)))
+        index += 1
+        if kind is EntryKind.RANGE:  # it has the index of its last entry, and says how many come before that
+            before = draw(small)
+            index, chunks = index + before, [before.to_bytes(RANGE_BYTES, "little")]
+        payload = b"".join(chunks)
+        result.append(Entry(draw(number), index, kind, chunks, len(payload), crc32c(payload), draw(number), draw(small)))
     return result
 
 
