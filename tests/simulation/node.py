@@ -188,7 +188,7 @@ class SimNode:
         def captured() -> AppliedState | None:
             state: AppliedState | None = capture()
             # After an installed start, the aborted transactions below it are missing before the new log start is applied.
-            whole = group.log.start_offset <= group.machine.log_start_offset
+            whole = not isinstance(group.machine, Partition) or group.log.start_offset <= group.machine.log_start_offset
             if state is not None and whole and not self.cluster.is_compacted(group.group_id):  # compacted: depends on what is left
                 self.cluster.invariants.states.see(group, state)
             return state
