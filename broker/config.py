@@ -133,7 +133,7 @@ class NodeConfig:
     seeds: tuple[Seed, ...] = ()
     raft: RaftConfig = field(default_factory=RaftConfig)
     network: NetworkConfig = field(default_factory=NetworkConfig)
-    kafka: Mapping[str, str] = field(default_factory=dict)
+    kafka: Mapping[str, str] = field(default_factory=dict, repr=False)
     cpu_profile: bool = False
 
     @property

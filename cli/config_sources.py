@@ -76,7 +76,7 @@ def _flatten(table: Mapping[str, Any], sections: Iterable[str] | None, prefix: s
 
 def take_environment(settings: Settings, env: Mapping[str, str]) -> None:
     env = {name: text for name, text in env.items() if not _SERVICE_LINK.fullmatch(f"{name}={text}")}
-    known = {*_OTHER_ENV, *(_KAFKA_ENV_PREFIX + name.replace(".", "_").upper() for name in BROKER_SETTINGS)}
+    known = {*_OTHER_ENV, *map(own_variable, BROKER_SETTINGS)}
     for key in KEYS.values():
         known.update(key.env_names)
         for name in reversed(key.env_names):
@@ -99,8 +99,13 @@ def kafka_variables(env: Mapping[str, str]) -> dict[str, str]:
     return {name: setting for name in sorted(env) if (setting := _kafka_name(name, "KAFKA_CFG_") or _kafka_name(name, "KAFKA_"))}
 
 
+def own_variable(setting: str) -> str:
+    """The variable that sets one of Kafka's settings. As in Kafka's images, _ is a dot, __ an underscore and ___ a hyphen."""
+    return _KAFKA_ENV_PREFIX + setting.replace("_", "__").replace("-", "___").replace(".", "_").upper()
+
+
 def _kafka_name(variable: str, prefix: str) -> str:
-    name = variable.removeprefix(prefix).lower().replace("_", ".")
+    name = variable.removeprefix(prefix).lower().replace("_", ".").replace("...", "-").replace("..", "_")
     return name if variable.startswith(prefix) and variable.isupper() and "." not in variable and is_kafka_setting(name) else ""
 
 

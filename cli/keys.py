@@ -142,6 +142,7 @@ _DEFINITIONS = (
     Key("data_dir", Kind.PATH, "", "Data directory; unset: /var/lib/chronik/data if writable, else ./chronik-data."),
     Key("advertised_host", Kind.TEXT, "", "Host for clients; unset: the host of the Raft address; on a single machine, the one that they used."),
     Key("advertised_port", Kind.INT, 0, "Port announced to clients, if they reach kafka_port under another number; 0: kafka_port.", 0, _PORT),
+    Key("kafka_setup", Kind.BOOL, False, "Obey Kafka's listeners, ids, log.dirs and authorizer; unset: see docs/kafka-setup.md."),
     Key("log", Kind.LEVELS, "info", "Log level, or target=level pairs separated by commas.", env=("RUST_LOG",)),
     Key("log_format", Kind.TEXT, "text", "Format of log lines.", choices=("text", "json")),
     Key("log_timestamps", Kind.BOOL, True, "Begin text log lines with the time in UTC; never under journald, which adds its own."),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
+from broker.settings.names import is_secret
 from cli.config import LOCAL_DATA_DIR, Settings, cluster_enabled, node_config
 from cli.keys import KEYS, Value
 
@@ -45,4 +46,5 @@ def toml_lines(settings: Settings, origin: bool) -> Iterator[str]:
         yield f"{short} = {toml_value(value)}" + (f"  # {settings.origins[name]}" if origin else "")
     yield "\n[kafka]"
     for name, text in sorted(settings.kafka.items()):
-        yield f"{json.dumps(name)} = {json.dumps(text, ensure_ascii=False)}" + (f"  # {settings.kafka_origins[name]}" if origin else "")
+        shown = "(set)" if text and is_secret(name) else text
+        yield f"{json.dumps(name)} = {toml_value(shown)}" + (f"  # {settings.kafka_origins[name]}" if origin else "")

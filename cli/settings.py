@@ -11,6 +11,7 @@ from typing import Any
 from broker.errors import KafkaError
 from broker.settings import BROKER_SETTINGS
 from broker.settings.kept import configured_value
+from broker.settings.names import is_for_listeners, is_secret
 from cli.kafka_settings import is_kafka_setting
 from cli.keys import KEYS, Value
 from client.values.text import bare, quoted
@@ -30,7 +31,7 @@ class Settings:
 
     values: dict[str, Value] = field(default_factory=lambda: {name: key.default for name, key in KEYS.items()})
     origins: dict[str, str] = field(default_factory=lambda: dict.fromkeys(KEYS, "default"))
-    kafka: dict[str, str] = field(default_factory=dict)
+    kafka: dict[str, str] = field(default_factory=dict, repr=False)
     kafka_origins: dict[str, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -61,15 +62,17 @@ class Settings:
     def put_kafka(self, name: str, raw: Any, origin: str) -> None:
         """Set one broker setting by its Kafka name, or add an invalid one to `problems`."""
         text = _kafka_text(raw)
+        if name != "broker.rack":  # any text names a rack, and other nodes compare it
+            text = text.strip() if is_secret(name) else bare(text)
         if name in BROKER_SETTINGS:
-            if name != "broker.rack":  # any text names a rack, and other nodes compare it
-                text = bare(text)
             try:
                 configured_value(BROKER_SETTINGS[name], text)
             except KafkaError as error:
                 self.problems.append(f"{error.message} ({origin})")
                 return
             self.kafka[name], self.kafka_origins[name] = text, origin
+        elif is_kafka_setting(name) and is_for_listeners(name):
+            self.kafka[name.lower()], self.kafka_origins[name.lower()] = text, origin
         elif is_kafka_setting(name):
             self.only_in_kafka[name] = bare(text)
         else:

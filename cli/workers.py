@@ -21,6 +21,7 @@ from admin_api.local_token import LocalToken
 from broker.config import MIB, WORKER_STRIDE, NodeConfig
 from broker.io.machine import BUDGET_SHARE, cores, memory_bytes
 from cli.config import DEFAULT_FILE, ConfigError, Settings, cluster_enabled, node_config, split_address
+from cli.config_sources import own_variable
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.keys import KEYS, WORKERS_MAX, Value
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
@@ -115,7 +116,7 @@ def _environment(settings: Settings, changed: Mapping[str, Value], kafka: Mappin
         kept["CHRONIK_CONFIG"] = os.devnull  # the default file is that of another node
     given = {**{name: value for name, value in settings.values.items() if settings.given(name)}, **changed}
     values = {KEYS[name].env_names[0]: _text(value) for name, value in given.items()}
-    return {**kept, **values, **{f"CHRONIK_KAFKA__{name.replace('.', '_').upper()}": value for name, value in kafka.items()}}
+    return {**kept, **values, **{own_variable(name): value for name, value in kafka.items()}}
 
 
 def _text(value: Value) -> str:

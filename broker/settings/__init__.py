@@ -11,6 +11,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.settings.broker import BROKER_SETTINGS
 from broker.settings.definition import Choices, Range, SettingDefinition, SettingType, SettingValue, format_value, parse
 from broker.settings.kept import configured_value
+from broker.settings.names import is_for_listeners
 from broker.settings.topic import MAX_MESSAGE_BYTES_LIMIT, TOPIC_SETTINGS
 
 
@@ -77,7 +78,8 @@ def broker_settings(overrides: Mapping[str, str]) -> StaticSettings:
     """Typed values of all broker settings: the defaults with `overrides`. Raises KafkaError(INVALID_CONFIG)."""
     values = StaticSettings(_BROKER_DEFAULTS)
     for name, text in overrides.items():
-        values.configure(name, configured_value(_broker_definition(name), text)[0])
+        if name in BROKER_SETTINGS or not is_for_listeners(name):
+            values.configure(name, configured_value(_broker_definition(name), text)[0])
     return values
 
 

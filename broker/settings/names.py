@@ -1,0 +1,26 @@
+"""Kinds of broker settings that are known by the form of their names, with or without a definition."""
+
+from __future__ import annotations
+
+import re
+
+from broker.settings.broker import BROKER_SETTINGS
+
+_LISTENER = re.compile(r"\Alistener\.name\.[^.]+\.")
+_PUBLIC = re.compile(r"ssl\.((key|trust)store\.type|principal\.mapping\.rules|enabled\.protocols|cipher\.suites|protocol)")
+
+
+def is_for_listeners(name: str) -> bool:
+    """Whether the listeners read it from the node's configuration, even if it has no definition."""
+    return name.startswith(("listener.name.", "ssl.", "sasl.", "principal.", "security.providers"))
+
+
+def without_listener(name: str) -> str:
+    """The name without a prefix `listener.name.X.`."""
+    return _LISTENER.sub("", name)
+
+
+def is_secret(name: str) -> bool:
+    """Whether its value must not be shown. In doubt it is."""
+    name = without_listener(name)
+    return BROKER_SETTINGS[name].sensitive if name in BROKER_SETTINGS else not _PUBLIC.fullmatch(name)
