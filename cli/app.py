@@ -28,7 +28,7 @@ app.add_typer(admin_app, name="admin")
 app.add_typer(config_app, name="config")
 
 ConfigFlag = Annotated[
-    str | None, typer.Option("--config", help="Configuration file. Default: CHRONIK_CONFIG, then /etc/chronik/chronik.toml if it exists.")
+    str | None, typer.Option("--config", help="TOML file or server.properties. Default: CHRONIK_CONFIG, then /etc/chronik/chronik.toml.")
 ]
 KafkaPortFlag = Annotated[str | None, typer.Option("--kafka-port", help="Port of the Kafka listener.")]
 KafkaHostFlag = Annotated[str | None, typer.Option("--kafka-host", help="Address that the Kafka listener binds.")]

@@ -1,4 +1,4 @@
-"""Loads the configuration and builds the node's `NodeConfig`. Precedence: flags, CHRONIK_* environment, file, defaults.
+"""Loads the configuration and builds the node's `NodeConfig`. Precedence: flags, CHRONIK_* environment, TOML, KAFKA_*, server.properties, defaults.
 
 Records the origin of each value. Validates keys and the relations between them, and reports all problems at once. Accesses the disk only to read the
 file and to see which paths exist.
@@ -15,11 +15,14 @@ from pathlib import Path
 from typing import Any
 
 from broker.config import WORKER_STRIDE, AdminConfig, NetworkConfig, NodeConfig, RaftConfig, Seed, StorageConfig, TlsConfig
-from cli.config_sources import kafka_variables, take_environment, take_file
+from cli.config_sources import take_environment, take_file
 from cli.kafka_settings import protection_warnings, setting_warnings
+from cli.kafka_setup import derive_keys
+from cli.kafka_variables import kafka_variables, take_kafka_settings
 from cli.keys import CEILINGS, KEYS, NODE_TLS_KEYS, SEGMENT_SIZE_UNIT, Kind
 from cli.settings import ConfigError as ConfigError
 from cli.settings import Settings as Settings
+from cli.settings import cluster_enabled as cluster_enabled
 from cli.settings import nearest as nearest
 from client.values.address import Address, read_address
 from client.values.path import read_path
@@ -59,6 +62,8 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
         settings.put(name, raw, "flag")
     for name, text in (kafka_flags or {}).items():
         settings.put_kafka(name, text, "flag")
+    take_kafka_settings(settings, env, default_data_dir())
+    derive_keys(settings, default_data_dir())
     if "workers.api_host" in settings.invalid:  # a node with one worker does not use it
         settings.warnings.append(f"{settings.invalid.pop('workers.api_host')}; it is ignored")
     settings.problems += settings.invalid.values()
@@ -134,7 +139,7 @@ def _keep_within_limits(settings: Settings) -> None:
 
 def _warn_of_kafka_settings(settings: Settings, env: Mapping[str, str]) -> None:
     given = settings.kafka | settings.only_in_kafka
-    settings.warnings += setting_warnings(given)
+    settings.warnings += setting_warnings(given, settings.values["kafka_setup"] is True)
     settings.warnings += protection_warnings(
         given | {name: bare(env[variable]) for variable, name in kafka_variables(env).items()},
         tls=bool(settings.text("kafka_tls.cert_file")),
@@ -245,13 +250,6 @@ def default_data_dir() -> Path:
         if place.is_dir():
             return SYSTEM_DATA_DIR if os.access(place, os.W_OK | os.X_OK) else LOCAL_DATA_DIR
     return LOCAL_DATA_DIR
-
-
-def cluster_enabled(settings: Settings) -> bool:
-    """cluster.enabled; without it, whether an address or a seed of the cluster is set."""
-    if settings.given("cluster.enabled"):
-        return settings.values["cluster.enabled"] is True
-    return any(settings.given(name) for name in ("cluster.node_addr", "cluster.advertised_node_addr", "cluster.seed_nodes"))
 
 
 def _advertised_raft_address(settings: Settings, seeds: tuple[Seed, ...], host: str, port: int) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 from broker.settings import BROKER_SETTINGS
 from cli.kafka_settings import is_kafka_setting
 from cli.keys import KEYS, SECTIONS, Key, Kind
+from cli.properties import parse_properties
 from cli.settings import ConfigError, Settings, nearest
 from client.values.text import bare, read_text_file
 
@@ -21,6 +22,7 @@ _OTHER_ENV = ("CHRONIK_CONFIG", "CHRONIK_ALLOCATOR", "CHRONIK_COMPILED", "CHRONI
 _SERVICE_LINK = re.compile(r"\w+_(SERVICE_(HOST|PORT\w*)=.*|PORT_\d+_(TCP|UDP)\w*=.*|PORT=(tcp|udp)://.*)")
 """NAME=value as Kubernetes sets it for each Service, also for one named chronik-kafka."""
 
+_UNKNOWN_SHOWN_MAX = 30
 _TOML_HINTS = (
     (r"[\u2018\u2019\u201c\u201d\u201e]", 'the line has typographic quotes; write plain ones (")'),
     (r"[\u00a0\u200b\u202f\ufeff\x1a]", "the line has a no-break space or another invisible character; type it again"),
@@ -31,16 +33,19 @@ _TOML_HINTS = (
 
 
 def take_file(settings: Settings, path: Path) -> None:
-    """Raises ConfigError if the file cannot be read as TOML."""
+    """Raises ConfigError if the file cannot be read as TOML or as Kafka's server.properties."""
     try:
-        text = read_text_file(path)
+        text = read_text_file(path, latin1=path.suffix == ".properties")
     except ValueError as error:
         raise ConfigError([str(error)]) from error
     before_sections = re.split(r"(?m)^[ \t]*\[", text, maxsplit=1)[0]
-    for name in re.findall(r"(?m)^[ \t]*([\w.]+)[ \t]*=", before_sections):
-        if name in BROKER_SETTINGS:
-            advice = 'write such settings in TOML under [kafka], as in "num.partitions" = 3 (docs/configuration.md)'
-            raise ConfigError([f"{path} sets {name} like a server.properties file of Kafka, which is not read; {advice}"])
+    name = next((name for name in re.findall(r"(?m)^[ \t]*([\w.]+)[ \t]*=", before_sections) if name in BROKER_SETTINGS), "")
+    if path.suffix == ".properties" or (name and path.suffix != ".toml" and before_sections == text):
+        _take_properties(settings, path, text)
+        return
+    if name:
+        advice = 'end its name with .properties, or write such settings under [kafka], as in "num.partitions" = 3 (docs/configuration.md)'
+        raise ConfigError([f"{path} sets {name} like a server.properties file of Kafka; {advice}"])
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -53,6 +58,33 @@ def take_file(settings: Settings, path: Path) -> None:
         settings.put(name, raw, str(path))
     for name, raw in _flatten(kafka, None).items():
         settings.put_kafka(name, raw, str(path))
+
+
+def _take_properties(settings: Settings, path: Path, text: str) -> None:
+    """Our own keys may be among Kafka's settings. An unknown name stops nothing, as in Kafka, where plugins have their own."""
+    try:
+        found = parse_properties(text)
+    except ValueError as error:
+        raise ConfigError([f"{path} {error}"]) from None
+    settings.put("kafka_setup", True, str(path))
+    unknown = []
+    for written, (value, line) in found.items():
+        name, origin = bare(written), f"{path} line {line}"
+        if name in KEYS:
+            settings.put(name, value.strip(), origin)
+        elif is_kafka_setting(name):
+            settings.properties[name] = value.strip(), origin
+        else:
+            unknown.append((name, origin))
+    if unknown and len(unknown) == len(found):
+        raise ConfigError([f"{path} has no setting of a Kafka broker; write lines such as node.id=1"])
+    for name, origin in unknown[:_UNKNOWN_SHOWN_MAX]:
+        if found.get(name, ("",))[0] and re.fullmatch(r"[a-z][a-z0-9._-]{0,200}", name):
+            settings.warnings.append(f"{name} is unknown and ignored ({origin}){nearest(name, [*BROKER_SETTINGS, *KEYS])}")
+        else:  # it may be a part of a secret
+            settings.warnings.append(f"{origin} is no setting and is ignored; to continue a value, end the line before with a backslash")
+    if len(unknown) > _UNKNOWN_SHOWN_MAX:
+        settings.warnings.append(f"{len(unknown) - _UNKNOWN_SHOWN_MAX} more unknown names in {path} are ignored")
 
 
 def _toml_hint(text: str, error: str) -> str:
@@ -75,7 +107,7 @@ def _flatten(table: Mapping[str, Any], sections: Iterable[str] | None, prefix: s
 
 
 def take_environment(settings: Settings, env: Mapping[str, str]) -> None:
-    env = {name: text for name, text in env.items() if not _SERVICE_LINK.fullmatch(f"{name}={text}")}
+    env = {name: text for name, text in env.items() if not is_service_link(name, text)}
     known = {*_OTHER_ENV, *map(own_variable, BROKER_SETTINGS)}
     for key in KEYS.values():
         known.update(key.env_names)
@@ -83,20 +115,16 @@ def take_environment(settings: Settings, env: Mapping[str, str]) -> None:
             if _is_set(key, env.get(name, "")):
                 settings.put(key.name, env[name], f"environment {name}", optional=not name.startswith(_ENV_PREFIX))
     for name in sorted(env):
-        if setting := _kafka_name(name, _KAFKA_ENV_PREFIX):
+        if setting := setting_name(name, _KAFKA_ENV_PREFIX):
             settings.put_kafka(setting, env[name], f"environment {name}")
         elif name.startswith(_ENV_PREFIX) and name not in known:
             settings.warnings.append(f"environment variable {name} is unknown and ignored{nearest(name, known)}")
         elif name.startswith("\ufeff" + _ENV_PREFIX):
             settings.warnings.append(f"environment variable {name[1:]} is ignored: its file begins with a byte order mark; save it without one")
-    if names := kafka_variables(env):
-        advice = f"write {_KAFKA_ENV_PREFIX} instead of KAFKA_ or KAFKA_CFG_ (docs/configuration.md)"
-        settings.warnings.append(f"these variables for Kafka's images are not read and have no effect: {', '.join(names)}; {advice}")
 
 
-def kafka_variables(env: Mapping[str, str]) -> dict[str, str]:
-    """The names of settings, by the variables in `env` that would set them in an image of Kafka."""
-    return {name: setting for name in sorted(env) if (setting := _kafka_name(name, "KAFKA_CFG_") or _kafka_name(name, "KAFKA_"))}
+def is_service_link(variable: str, text: str) -> bool:
+    return _SERVICE_LINK.fullmatch(f"{variable}={text}") is not None
 
 
 def own_variable(setting: str) -> str:
@@ -104,7 +132,7 @@ def own_variable(setting: str) -> str:
     return _KAFKA_ENV_PREFIX + setting.replace("_", "__").replace("-", "___").replace(".", "_").upper()
 
 
-def _kafka_name(variable: str, prefix: str) -> str:
+def setting_name(variable: str, prefix: str) -> str:
     name = variable.removeprefix(prefix).lower().replace("_", ".").replace("...", "-").replace("..", "_")
     return name if variable.startswith(prefix) and variable.isupper() and "." not in variable and is_kafka_setting(name) else ""
 

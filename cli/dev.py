@@ -180,7 +180,7 @@ def node_environment(env: Mapping[str, str]) -> dict[str, str]:
     """This process's environment without the variables that would override the node's file."""
     names = (*_FROM_FILE, *(name for name in KEYS if name.startswith("cluster.") and name.count(".") == 1))
     hidden = {variable for name in names for variable in KEYS[name].env_names}
-    return {name: value for name, value in env.items() if name not in hidden and name != "CHRONIK_CONFIG"}
+    return {name: value for name, value in env.items() if name not in hidden and name != "CHRONIK_CONFIG" and not name.startswith("KAFKA_")}
 
 
 class Node:

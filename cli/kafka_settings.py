@@ -16,6 +16,7 @@ _ONLY_IN_KAFKA = re.compile(
     |max\.decompressed|metadata|metrics?|num\.(recovery|replica)|offsets\.commit|password\.encoder|principal|[a-z.]+\.purgatory|remote
     |replica\.(fetch|high|selector|socket)|replication\.quota|reserved|security\.providers|server\.max|share|socket\.connection|telemetry
     |sasl\.(client|jaas|kerberos|login|mechanism\.(controller|inter)|oauthbearer|server)|unclean\.leader|unstable|zookeeper
+    |advertised\.(host\.name|port)|auto\.include\.jmx|eligible\.leader|quota\.(consumer|producer)|(rlmm|rsm)\.config
     |ssl\.(allow|cipher|enabled|endpoint|engine|keymanager|keystore|principal|protocol|provider|secure|trustmanager|truststore)
     |transaction\.(abort|remove|state\.log\.load|two))(\.[\w.-]+)?""",
     re.VERBOSE,
@@ -32,6 +33,12 @@ _KEYS_INSTEAD = {
     "log.dirs": "data_dir",
     "node.id": "cluster.node_id",
 }
+_SETUP = {
+    *(name for name in _KEYS_INSTEAD if not name.endswith("listeners")),
+    *("process.roles", "controller.listener.names", "inter.broker.listener.name", "security.inter.broker.protocol"),
+    *ACL_SETTINGS,
+}
+"""What `cli.kafka_setup` and the authorizer read."""
 _PROTOCOLS = ("listeners", "advertised.listeners", "listener.security.protocol.map", "security.inter.broker.protocol")
 
 
@@ -39,14 +46,16 @@ def is_kafka_setting(name: str) -> bool:
     return name in BROKER_SETTINGS or _ONLY_IN_KAFKA.fullmatch(name) is not None
 
 
-def setting_warnings(given: Mapping[str, str]) -> Iterator[str]:
+def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[str]:
     """For the valid settings in `given` that do not act as written."""
+    if kafka_setup:
+        given = {name: text for name, text in given.items() if name not in _SETUP}
     yield from filter(None, (configured_value(BROKER_SETTINGS[name], text)[1] for name, text in given.items() if name in BROKER_SETTINGS))
     if unused := sorted([*without_effect(given, BROKER_SETTINGS), *(given.keys() - BROKER_SETTINGS.keys())]):
         names = (f"{name} (use {_KEYS_INSTEAD[name]})" if name in _KEYS_INSTEAD else name for name in unused)
         yield f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(names)}"
     if ignored := [name for name in ACL_SETTINGS if name in given]:
-        text = f"{', '.join(ignored)}: no effect in this configuration. ACLs belong to the cluster: set them with `kraft-ctl config set broker all`"
+        text = f"{', '.join(ignored)}: no effect in this configuration. Set kafka_setup = true, or use `kraft-ctl config set broker all`"
         yield f"{text} (docs/security.md)"
     if KEEP_DELETED in given:
         text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `kraft-ctl config set broker all`"

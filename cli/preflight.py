@@ -11,7 +11,7 @@ from broker.errors import TlsError
 from broker.network.tls import Certificates
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import StartError, check_port
-from cli.start import check_directory, has_workers
+from cli.start import check_directory, check_not_kafkas, has_workers
 from cli.worker_directories import check_volume, with_data
 
 
@@ -34,6 +34,7 @@ def check_machine(settings: Settings) -> None:
 
 def _check_data(settings: Settings, config: NodeConfig) -> None:
     """Missing rights are only a warning, because the node usually runs as another user."""
+    check_not_kafkas(config.data_dir)
     place = next(path for path in (config.data_dir, *config.data_dir.parents) if os.path.lexists(path))
     if not os.path.isdir(place):
         raise ConfigError([f"data_dir {config.data_dir} is not usable: {place} is not a directory"])

@@ -39,6 +39,8 @@ class Settings:
     """Problems by key. A valid value of higher precedence turns one into a warning."""
     only_in_kafka: dict[str, str] = field(default_factory=dict, repr=False)
     """Settings that Kafka has and the node does not get."""
+    properties: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
+    """Text and origin of the settings in a server.properties file. They are validated only if nothing overrides them."""
     file: Path | None = None
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
@@ -79,6 +81,15 @@ class Settings:
             hint = "; it is a key of Chronik, which does not belong under [kafka]" if name in KEYS else nearest(name, BROKER_SETTINGS)
             self.problems.append(f"unknown Kafka setting {quoted(name)} ({origin}){hint}")
 
+    def derive(self, name: str, raw: Any, setting: str) -> None:
+        """Set a key from Kafka's `setting`, unless it is set."""
+        if name in self.invalid:
+            return
+        if not self.given(name) or self.values[name] == "":
+            self.put(name, raw, f"{setting} in {self.kafka_origins[setting]}")
+        elif self.values[name] != (tuple(raw) if isinstance(raw, list) else raw):
+            self.warnings.append(f"{setting} is overridden by {name} ({self.origins[name]})")
+
     def replace(self, name: str, value: Value, why: str) -> None:
         """Use `value` instead of the given one. `why` continues the name in a warning."""
         self.values[name] = value
@@ -94,6 +105,13 @@ class Settings:
 
     def given(self, name: str) -> bool:
         return self.origins[name] != "default"
+
+
+def cluster_enabled(settings: Settings) -> bool:
+    """cluster.enabled; without it, whether an address or a seed of the cluster is set."""
+    if settings.given("cluster.enabled"):
+        return settings.values["cluster.enabled"] is True
+    return any(settings.given(name) for name in ("cluster.node_addr", "cluster.advertised_node_addr", "cluster.seed_nodes"))
 
 
 def nearest(name: str, known: Iterable[str]) -> str:

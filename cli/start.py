@@ -21,7 +21,7 @@ from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import running
-from cli import file_modes, logs
+from cli import file_modes, kafka_directories, logs
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.worker_directories import with_data
@@ -48,6 +48,10 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
         follows = _follow_parent()
         config = node_config(settings)
         file_modes.restrict_new_files()
+        check_not_kafkas(config.data_dir)
+        if settings.values["kafka_setup"] and _worker(settings) < 0:
+            prepare_directory(config)
+            kafka_directories.mark(config.data_dir)
         if has_workers(settings, config):
             from cli import workers  # slow to import
 
@@ -106,6 +110,12 @@ def prepare_directory(config: NodeConfig) -> None:
     if not os.access(directory, os.W_OK | os.X_OK):
         raise _unusable(directory, "Permission denied")
     check_directory(directory)
+
+
+def check_not_kafkas(directory: Path) -> None:
+    if kafka_directories.has_kafka_logs(directory):
+        text = f"{directory} holds the logs of Apache Kafka, whose format is not read, and is left untouched"
+        raise StartError(Exit.DATA_DIRECTORY, f"{text}; choose an empty directory with log.dirs or --data-dir (docs/kafka-setup.md)")
 
 
 def check_directory(directory: Path) -> None:

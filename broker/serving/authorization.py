@@ -11,7 +11,8 @@ from broker.metadata.operations.acls import acls_are_enforced, cluster_settings,
 from broker.network.request import ClientConnection
 from broker.network.stats import NetworkStats
 from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource, Rights, Rules
-from broker.settings.broker import OPEN_WITHOUT_ACLS
+from broker.settings import StaticSettings, format_value
+from broker.settings.broker import ACL_SETTINGS, OPEN_WITHOUT_ACLS
 from raft.address import canonical_host, host_of
 
 log = logging.getLogger("chronik_server")
@@ -32,9 +33,10 @@ class Authorizer:
     `active`: whether ACLs are enforced. If not, nothing else is looked at.
     """
 
-    __slots__ = ("_clients", "_rules", "_settings", "_stats", "active", "warn")
+    __slots__ = ("_clients", "_configured", "_rules", "_settings", "_stats", "active", "warn")
 
-    def __init__(self, stats: NetworkStats) -> None:
+    def __init__(self, stats: NetworkStats, static: StaticSettings) -> None:
+        self._configured = {name: format_value(static[name]) or "" for name in ACL_SETTINGS if name in static.configured}
         self.active = False
         self.warn: Callable[[str], None] = log.warning
         self._stats = stats
@@ -48,10 +50,11 @@ class Authorizer:
         if image.acls is self._rules.acls and settings is self._settings:
             return
         self._settings = settings
+        settings = {**self._configured, **settings}
         self._rules = Rules(image.acls, super_users(settings), settings.get(OPEN_WITHOUT_ACLS, "").lower() == "true")
         for rights in self._clients.values():  # now: those of an idle connection would keep the old rules in memory
             rights.apply(self._rules)
-        active = acls_are_enforced(image)
+        active = acls_are_enforced(image, self._configured)
         if active != self.active:
             self.active = active
             if active:

@@ -56,7 +56,7 @@ class Services:
         self.budget = budget
         self.sampler = sampler
         self.authentication = Authentication(broker, dispatcher)
-        self.authorizer = Authorizer(dispatcher.stats)
+        self.authorizer = Authorizer(dispatcher.stats, broker.static_settings)
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
         self.open_fetches = budget.account("open fetches")

@@ -10,7 +10,7 @@ from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Range, Settin
 from broker.settings.topic import COMPRESSION_TYPES, NEVER_UNCLEAN, ONE_ENTRY, TIMESTAMP_TYPES
 
 AUTHORIZER, SUPER_USERS, OPEN_WITHOUT_ACLS = ACL_SETTINGS = ("authorizer.class.name", "super.users", "allow.everyone.if.no.acl.found")
-"""They belong to the cluster, and act only when they are set for all brokers."""
+"""They are set for all brokers or in the configuration, but not dynamically for one broker."""
 
 _T = SettingType
 _POSITIVE = Range(1)
@@ -30,7 +30,7 @@ def _dynamic(
 
 
 _IDENTITY = (
-    _static("broker.id", _T.INT, "-1", "Id of this broker; set by node_id.", Range(-1)),
+    _static("broker.id", _T.INT, "-1", "Id of this broker; sets cluster.node_id with kafka_setup.", Range(-1)),
     _static("node.id", _T.INT, "-1", "Same as broker.id.", Range(-1)),
     _static("broker.rack", _T.STRING, None, "Rack of this broker; the replicas of a partition are spread over racks.", acts=True),
     _static(
@@ -46,8 +46,8 @@ _IDENTITY = (
     _static("listener.security.protocol.map", _T.STRING, "PLAINTEXT:PLAINTEXT", "Security protocol of each listener."),
     _static("inter.broker.listener.name", _T.STRING, None, "In Kafka, the listener between brokers; here they use the Raft port."),
     _static("controller.listener.names", _T.LIST, "RAFT", "In Kafka, the listener between controllers; here they use the Raft port."),
-    _static("controller.quorum.voters", _T.LIST, "", "Voters of the metadata; chosen automatically."),
-    _static("log.dir", _T.STRING, "data", "Data directory; set by data_dir."),
+    _static("controller.quorum.voters", _T.LIST, "", "Sets cluster.seed_nodes with kafka_setup. The voters are chosen automatically."),
+    _static("log.dir", _T.STRING, "data", "Sets data_dir with kafka_setup."),
     _static("log.dirs", _T.STRING, None, "Same as log.dir; a node has one data directory."),
     _static("metadata.log.dir", _T.STRING, None, "Directory of the metadata log; always the data directory."),
     _static("inter.broker.protocol.version", _T.STRING, "4.0-IV3", "Feature level that Kafka's tools read."),
@@ -266,11 +266,11 @@ _SECURITY = (
         AUTHORIZER,
         _T.STRING,
         "",
-        "StandardAuthorizer: ACLs are enforced (docs/security.md). Acts only if it is set for all brokers; it has no effect in files.",
+        "StandardAuthorizer: ACLs are enforced (docs/security.md). Set it for all brokers, or with kafka_setup in the file of each.",
         acts=True,
     ),
-    _dynamic(SUPER_USERS, _T.STRING, "", "Principals with all permissions, separated by semicolons. Set it for all brokers.", acts=True),
-    _dynamic(OPEN_WITHOUT_ACLS, _T.BOOLEAN, "false", "Allow everyone to access resources without ACLs. Set it for all brokers.", acts=True),
+    _dynamic(SUPER_USERS, _T.STRING, "", "Principals with all permissions, separated by semicolons.", acts=True),
+    _dynamic(OPEN_WITHOUT_ACLS, _T.BOOLEAN, "false", "Allow everyone to access resources without ACLs.", acts=True),
     _static("security.inter.broker.protocol", _T.STRING, "PLAINTEXT", "Security protocol between brokers."),
     _dynamic(
         "sasl.enabled.mechanisms",

@@ -26,12 +26,17 @@ def marked_encoding(start: bytes) -> str | None:
     return next((encoding for mark, encoding in _MARKS if start.startswith(mark)), None)
 
 
-def decode_text(data: bytes) -> str:
-    """The text of a file in UTF-8, UTF-16 or UTF-32, without its mark, and with LF as line end. Errors show none of the content."""
+def decode_text(data: bytes, latin1: bool = False) -> str:
+    """The text of a file in UTF-8, UTF-16 or UTF-32, without its mark, and with LF as line end. Errors show none of the content.
+
+    With `latin1`, a file without a mark that is not UTF-8 is ISO 8859-1.
+    """
     encoding = marked_encoding(data) or {0: "utf-16-be", 1: "utf-16-le"}.get(data[:2].find(0), "utf-8")
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
+        if latin1 and encoding == "utf-8":
+            return decode_text(data.decode("latin-1").encode())
         line = data[: error.start].decode(encoding, "replace").count("\n") + 1
         raise ValueError(f"is not Unicode text (line {line}); save it as UTF-8") from None
     if "\0" in text:
@@ -39,7 +44,7 @@ def decode_text(data: bytes) -> str:
     return _LINE_END.sub("\n", text)
 
 
-def read_text_file(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
+def read_text_file(path: Path, bytes_max: int = FILE_BYTES_MAX, latin1: bool = False) -> str:
     """`decode_text` of a file or pipe. Also raises ValueError, with the path, if it cannot be read."""
     try:
         with path.open("rb") as file:
@@ -49,7 +54,7 @@ def read_text_file(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
     if len(data) > bytes_max:
         raise ValueError(f"{path} is too large; such a file has at most {bytes_max} bytes")
     try:
-        return decode_text(data)
+        return decode_text(data, latin1)
     except ValueError as error:
         raise ValueError(f"{path} {error}") from None
 

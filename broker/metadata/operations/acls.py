@@ -1,7 +1,6 @@
 """Operations on ACLs, and the settings that switch them on.
 
-They act only when `authorizer.class.name` is set for all brokers. In the file of a node it has no effect: all nodes must decide in the same way,
-and a node must not begin to refuse clients because it was updated.
+They act when `authorizer.class.name` is set for all brokers. Below that, the configuration of a node counts for that node, as in Kafka.
 """
 
 from __future__ import annotations
@@ -41,8 +40,9 @@ def cluster_settings(image: MetadataImage) -> Mapping[str, str]:
     return image.broker_configs.get(DEFAULT_BROKER, _NO_SETTINGS)
 
 
-def acls_are_enforced(image: MetadataImage) -> bool:
-    return bool(cluster_settings(image).get(AUTHORIZER))
+def acls_are_enforced(image: MetadataImage, configured: Mapping[str, str] = _NO_SETTINGS) -> bool:
+    """`configured`: the settings in the configuration of this node."""
+    return bool(cluster_settings(image).get(AUTHORIZER, configured.get(AUTHORIZER)))
 
 
 def super_users(settings: Mapping[str, str]) -> frozenset[str]:

@@ -16,7 +16,7 @@ log = logging.getLogger("chronik_server")
 def restricts_clients(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> bool:
     """Whether Kafka clients need a login, a certificate or ACLs."""
     certificates = config.kafka_tls is not None and bool(config.kafka_tls.ca_file)
-    return certificates or bool(settings.get("sasl.enabled.mechanisms")) or acls_are_enforced(image)
+    return certificates or bool(settings.get("sasl.enabled.mechanisms")) or acls_are_enforced(image, config.kafka)
 
 
 def open_ports(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> list[str]:

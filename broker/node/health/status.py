@@ -208,7 +208,7 @@ class NodeView:
                 "admin": join_address(config.admin_host, config.admin_port),
             },
             "security_protocol": security_protocol(config, base.settings),
-            "acls": acls_are_enforced(base.image()),
+            "acls": acls_are_enforced(base.image(), config.kafka),
             "security_warnings": open_ports(config, base.settings, base.image()),
             "paths": {"data": str(config.data_dir), "wal": str(config.storage.wal_dir), "snapshots": str(config.storage.snapshot_dir)},
             "disk": {"total_bytes": disk.total_bytes, "free_bytes": disk.free_bytes, "full": base.store.disk_full},

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from broker.partition.config import TopicConfig
+from broker.settings.broker import ACL_SETTINGS
 from broker.settings.live import static_settings
 from cli.config import load, node_config
 from raft.transport.snapshot import chunk_limit_bytes
@@ -30,7 +31,7 @@ def test_every_released_value_of_a_kafka_setting_is_accepted():
     for name, values in RELEASED["kafka"].items():
         for value in values:
             typed = static_settings(node_config(load({}, {}, None, {name: value})))
-            assert name in typed.configured
+            assert (name in typed.configured) != (name in ACL_SETTINGS)
             assert TopicConfig.parse({}, typed).retention_ms != 0
 
 

@@ -72,7 +72,7 @@ def test_a_variable_from_a_file_with_crlf_is_read(variable, text, name, value):
     assert (settings.values[name], settings.warnings) == (value, [])
 
 
-@pytest.mark.parametrize("pair", ["RUST_LOG=my_app", "WORKERS=a,b", "GRACEFUL_SHUTDOWN_TIMEOUT=30", "KAFKA_CFG_NUM_PARTITIONS=6"])
+@pytest.mark.parametrize("pair", ["RUST_LOG=my_app", "WORKERS=a,b", "GRACEFUL_SHUTDOWN_TIMEOUT=30"])
 def test_a_variable_of_another_program_is_ignored_with_a_warning(pair):
     name, text = pair.split("=")
     settings = load({}, {name: text, "KAFKA_HOME": "/opt"}, None)
@@ -128,7 +128,7 @@ def test_settings_that_only_kafka_has_are_named_but_misspellings_are_refused():
     [("LISTENERS", "SSL://:9092", "NOT encrypted"), ("SASL_JAAS_CONFIG", "12345", "NO login"), ("SSL_CLIENT_AUTH", "required", "NO certificate")],
 )
 def test_protection_that_does_not_act_has_its_own_warning(prefix, name, text, warning):
-    warnings = str(load({}, {prefix + name: text}, None).warnings)
+    warnings = str(load({"kafka_setup": False}, {prefix + name: text}, None).warnings)
     assert warning in warnings
     assert "12345" not in warnings
 

@@ -1,0 +1,70 @@
+"""Chooses the data directory from Kafka's `log.dirs`, so that no data is left behind and none of Kafka's is touched."""
+
+from __future__ import annotations
+
+import glob
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from broker.settings.endpoints import items
+from cli.settings import Settings
+from client.values.path import read_path
+from wal.filesystem import RealFileSystem, write_durably
+
+MARK = "kafka-setup"
+"""A file in the data directory of each node that has run with `kafka_setup`."""
+
+
+def has_data(directory: Path) -> bool:
+    return any(os.path.exists(directory / name) for name in ("format", "node.json", "node.json.copy"))
+
+
+def has_kafka_logs(directory: Path) -> bool:
+    """Whether it belongs to Apache Kafka. A node that already runs in it keeps it."""
+    return not has_data(directory) and any(any(glob.iglob(name, root_dir=directory)) for name in ("meta.properties", f"*-*/{'[0-9]' * 20}.log"))
+
+
+def mark(directory: Path) -> None:
+    if not (directory / MARK).exists():
+        write_durably(RealFileSystem(), str(directory / MARK), b"This node obeys KAFKA_* variables as long as this file exists.\n")
+
+
+def ran_without_setup(settings: Settings, default: Path, log_dirs: str) -> bool:
+    """Whether the node has data, and has never run with `kafka_setup`."""
+    own = default
+    with suppress(ValueError):  # reported when the path is used
+        if settings.text("data_dir"):
+            own = read_path(settings.text("data_dir"))
+        elif any(os.path.exists(read_path(text) / MARK) for text in items(log_dirs)):
+            return False
+    return has_data(own) and not os.path.exists(own / MARK)
+
+
+def take_log_dirs(settings: Settings, default: Path) -> None:
+    """Set `data_dir`, unless it is set. `default`: the directory without either. Raises ValueError."""
+    name = "log.dirs" if settings.kafka.get("log.dirs") else "log.dir"
+    texts = items(settings.kafka.get(name, ""))
+    if not texts:
+        return
+    if settings.text("data_dir"):
+        settings.warnings.append(f"{name} is overridden by data_dir ({settings.origins['data_dir']})")
+        return
+    try:
+        paths = list(dict.fromkeys(map(read_path, texts)))
+    except ValueError as error:
+        raise ValueError(f"{name} {error}") from None
+    used = list(filter(has_data, paths))
+    if len(used) > 1:
+        raise ValueError(f"{name} names {used[0]} and {used[1]}, which each hold the data of a node; keep only one in the list")
+    if not used and has_data(default):
+        raise ValueError(
+            f"{name} would start this node empty in {paths[0]}, but {default.absolute()} holds the data of a node; "
+            "move that data there, or choose one of the two with --data-dir"
+        )
+    chosen = [*used, *filter(has_kafka_logs, paths), *paths][0]  # the start refuses a directory of Kafka
+    settings.derive("data_dir", str(chosen), name)
+    if len(paths) > 1:
+        settings.warnings.append(f"{name} names {len(paths)} directories, but a node has one; only {chosen} is used")
+    if chosen.is_relative_to("/tmp"):
+        settings.warnings.append(f"{name} puts the data in {chosen}, which a reboot or a new container may empty; choose a lasting directory")

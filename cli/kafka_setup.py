@@ -1,0 +1,114 @@
+"""With `kafka_setup`: derives the node's id, directory, seeds and Raft address from Kafka's settings. A key that is set keeps its value.
+
+Refuses a protection between nodes, and an authorizer, that the node cannot enforce. The listeners for clients are not handled here.
+"""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+from pathlib import Path
+
+from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
+from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
+from cli.kafka_directories import take_log_dirs
+from cli.keys import NODE_TLS_KEYS
+from cli.settings import Settings, cluster_enabled
+from client.values.address import read_address
+from client.values.text import quoted
+from raft.address import join_address
+
+_VOTERS, _BOOTSTRAP = "controller.quorum.voters", "controller.quorum.bootstrap.servers"
+_AUTHORIZERS = ("", "StandardAuthorizer", "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "kafka.security.authorizer.AclAuthorizer")
+_WILDCARDS = ("", "0.0.0.0", "::")
+
+
+def derive_keys(settings: Settings, default_data_dir: Path) -> None:
+    if not settings.values["kafka_setup"]:  # a node must not begin to refuse clients because it was upgraded
+        settings.only_in_kafka |= {name: settings.kafka.pop(name) for name in ACL_SETTINGS if name in settings.kafka}
+        return
+    if settings.number("shared_port") or settings.problems:
+        return
+    for step in (_take_id, partial(take_log_dirs, default=default_data_dir), _check_authorizer, _take_cluster):
+        try:
+            step(settings)
+        except ValueError as error:
+            settings.problems.append(str(error))
+
+
+def _take_id(settings: Settings) -> None:
+    ids = {number: name for name in ("broker.id", "node.id") if (number := int(settings.kafka.get(name, -1))) >= 0}
+    if len(ids) > 1:
+        raise ValueError("node.id and broker.id differ, but both name this node; remove broker.id")
+    for number, name in ids.items():
+        settings.derive("cluster.node_id", number, name)
+
+
+def _check_authorizer(settings: Settings) -> None:
+    name = settings.kafka.get(AUTHORIZER, "")
+    if name not in _AUTHORIZERS:
+        raise ValueError(f"{AUTHORIZER} is {quoted(name)}, whose rules cannot be enforced here; write StandardAuthorizer, and grant rights by ACLs")
+
+
+def _take_cluster(settings: Settings) -> None:
+    given = settings.kafka | settings.only_in_kafka
+    if items(given.get("process.roles", "")) == ["controller"]:
+        raise ValueError(
+            "process.roles=controller is not possible, because every node is also a broker; leave this node out, "
+            f"and name the brokers in {_VOTERS} (docs/kafka-setup.md)"
+        )
+    if voters := items(given.get(_VOTERS, "")):
+        settings.derive("cluster.seed_nodes", voters, _VOTERS)
+    bound, advertised = parse_endpoints(given, "listeners"), parse_endpoints(given, "advertised.listeners")
+    controller = next(iter(controller_names(given)), "")
+    own = bound.get(controller)
+    if not settings.given("cluster.seed_nodes"):
+        _check_alone(settings, own, [*bound.values(), *advertised.values()])
+    seed = next((text.partition("@")[2] for text in _seeds(settings) if _is_own(settings, text)), "")
+    between = (given.get("inter.broker.listener.name") or given.get("security.inter.broker.protocol") or "PLAINTEXT").upper()
+    if own is not None:
+        settings.derive("cluster.node_addr", join_address(own.host or "0.0.0.0", own.port), "listeners")
+    elif seed and voters and not settings.given("cluster.node_addr"):
+        settings.derive("cluster.node_addr", f"0.0.0.0:{seed.rpartition(':')[2]}", _VOTERS)
+    named = advertised.get(controller) or (advertised.get(between) if voters and (own is None or own.host in _WILDCARDS) else None)
+    if not seed and named is not None and named.host not in _WILDCARDS:
+        port = named.port if named.name == controller else read_address(settings.text("cluster.node_addr"), default_host="0.0.0.0").port
+        settings.derive("cluster.advertised_node_addr", join_address(named.host, port), "advertised.listeners")
+    _check_protection(settings, [name for name in (controller, between) if name and protocol_of(given, name) != "PLAINTEXT"])
+
+
+def _seeds(settings: Settings) -> tuple[str, ...]:
+    seeds = settings.values["cluster.seed_nodes"]
+    return seeds if isinstance(seeds, tuple) else ()
+
+
+def _is_own(settings: Settings, seed: str) -> bool:
+    return seed.partition("@")[0] == str(settings.number("cluster.node_id"))
+
+
+def _check_alone(settings: Settings, own: Endpoint | None, endpoints: list[Endpoint]) -> None:
+    """A node without seeds creates a cluster. Three such nodes would silently be three clusters."""
+    advice = f"name the nodes with their ids, as in {_VOTERS}=1@node1:9093,2@node2:9093,3@node3:9093"
+    hosts = {endpoint.host for endpoint in endpoints}
+    if own is not None and own.host in (*_WILDCARDS, "localhost", "127.0.0.1"):
+        hosts |= {"localhost", "127.0.0.1", "::1", socket.gethostname()}
+    addresses = {join_address(host, one.port) for host in hosts for one in endpoints if own is not None and one.name == own.name}
+    servers = set(items(settings.only_in_kafka.get(_BOOTSTRAP, "")))
+    if len(servers) > 1 or servers - addresses:
+        raise ValueError(f"{_BOOTSTRAP} names other nodes, but not their ids, which decide who creates the cluster; {advice}")
+    if settings.only_in_kafka.get("zookeeper.connect"):
+        settings.warnings.append(f"ZooKeeper is not used, so this node is a cluster OF ITS OWN; for one cluster of several, {advice}")
+
+
+def _check_protection(settings: Settings, secured: list[str]) -> None:
+    """The Raft port replaces both the controller listener and that between brokers. Its only protection is mutual TLS.
+
+    Kafka's trust store is not taken for it: it often admits clients, too, and each of them could then join as a node.
+    """
+    if not secured or settings.text(NODE_TLS_KEYS[0]) or not cluster_enabled(settings):
+        return
+    why = f"listener {secured[0]} is secured, but nodes use the Raft port instead, which is protected only by {', '.join(NODE_TLS_KEYS)}"
+    if settings.given("cluster.enabled") or not all(_is_own(settings, seed) for seed in _seeds(settings)):
+        raise ValueError(f"{why}; set these three (docs/kafka-setup.md)")
+    settings.put("cluster.enabled", False, f"listener {secured[0]}")
+    settings.warnings.append(f"the Raft port stays closed, and no other node can join: {why}")
