@@ -6,10 +6,8 @@ v1 same · v2 flexible · v3 quota error. `count` is the new total. With null as
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.topics import check_partition_count
 from broker.network.request import Request
 from broker.protocol._generated.create_partitions import (
@@ -40,7 +38,13 @@ async def handle(services: Services, request: Request, body: CreatePartitionsReq
             assignments = None if topic.assignments is None else [tuple(assignment.broker_ids) for assignment in topic.assignments]
             good.append((topic.name, topic.count, assignments))
     if good:
-        results: Sequence[TopicResult] = await services.broker.controller.create_partitions(good, body.timeout_ms, body.validate_only)
+        results = await services.throttling.change_topics(
+            request,
+            good,
+            lambda topic: 0 if body.validate_only else topic[1] - len(services.broker.image.topics[topic[0]].partitions),
+            lambda allowed: services.broker.controller.create_partitions(allowed, body.timeout_ms, body.validate_only),
+            refuses=request.api_version >= 3,
+        )
         for (name, _, _), result in zip(good, results, strict=True):
             answers[name].error_code = result.error
             answers[name].error_message = (result.message or result.error.name) if result.error else None

@@ -6,7 +6,7 @@ v4 -1 means the default · v5 flexible, the new topic's settings in the response
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any
 
 from broker.errors import ErrorCode, KafkaError
@@ -28,6 +28,7 @@ from broker.serving.permissions import Access, Need, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.topic_settings import DescribedSetting, SettingsView
+from broker.settings import int_setting
 
 
 async def handle(services: Services, request: Request, body: CreateTopicsRequest) -> CreateTopicsResponse:
@@ -37,7 +38,14 @@ async def handle(services: Services, request: Request, body: CreateTopicsRequest
     good = [name for name, result in results.items() if result is None]
     if good:
         topics = [_new_topic(asked[name]) for name in good]
-        answers: Sequence[TopicResult] = await services.broker.controller.create_topics(topics, body.timeout_ms, body.validate_only)
+        default = int_setting(services.broker.settings, "num.partitions")
+        answers = await services.throttling.change_topics(
+            request,
+            topics,
+            lambda topic: 0 if body.validate_only or services.topic(topic.name) else topic.partition_count(default),
+            lambda allowed: services.broker.controller.create_topics(allowed, body.timeout_ms, body.validate_only),
+            refuses=request.api_version >= 6,
+        )
         results.update(zip(good, answers, strict=True))
         if not body.validate_only:
             created = [result.topic for result in answers if not result.error and result.topic is not None]

@@ -1,16 +1,14 @@
 """DeleteTopics (key 20), versions 1-6: delete topics and their data. Any broker accepts the request and forwards it to the controller.
 
-v4 flexible · v5 error message · v6 by name or by id (KIP-516).
+v4 flexible · v5 error message, quota error · v6 by name or by id (KIP-516).
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 
 from broker.errors import ErrorCode
 from broker.metadata.image import TopicImage
-from broker.metadata.operations.controller import TopicResult
 from broker.network.request import Request
 from broker.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
 from broker.security.acls import Operation, Resource
@@ -47,7 +45,13 @@ async def handle(services: Services, request: Request, body: DeleteTopicsRequest
             answer.topic_id = topic.topic_id
             wanted[key] = asked.topic_id if asked.name is None else asked.name
     if wanted:
-        results: Sequence[TopicResult] = await services.broker.controller.delete_topics(list(wanted.values()), body.timeout_ms)
+        results = await services.throttling.change_topics(
+            request,
+            list(wanted.values()),
+            lambda key: len(known.partitions) if (known := services.topic(key)) else 0,
+            lambda allowed: services.broker.controller.delete_topics(allowed, body.timeout_ms),
+            refuses=request.api_version >= 5,
+        )
         for key, result in zip(wanted, results, strict=True):
             answers[key].error_code = result.error
             answers[key].error_message = (result.message or result.error.name) if result.error else None

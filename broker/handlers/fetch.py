@@ -95,10 +95,16 @@ class FetchHandler:
             except ProtocolError:
                 services.sessions.remove(context.session_id)
                 raise
+        bytes_max = self._bytes_max
+        if services.throttling.active:
+            throttle_ms, bytes_max = services.throttling.fetch_limits(request, bytes_max)
+            if throttle_ms:
+                request.reply(self._empty(request, context, throttle_ms))
+                return
         if len(context.partitions) > FEW_PARTITIONS and not self._has_room(len(context.partitions)):
-            self._respond_empty(request, context)
+            services.wheel.add(NO_ROOM_MS, partial(request.reply, self._empty(request, context, 1)))
             return
-        pending = _PendingFetch(services, request, body, context, self._bytes_max)
+        pending = _PendingFetch(services, request, body, context, bytes_max)
         sampler = self._sampler
         sampler.countdown -= 1
         if sampler.countdown < 0:
@@ -113,14 +119,13 @@ class FetchHandler:
             return True
         return partitions * PARTITION_BYTES * services.dispatcher.stats.connections <= limit_bytes and not services.budget.nearly_used_up
 
-    def _respond_empty(self, request: Request, context: FetchContext) -> None:
-        """There is no room for the request's state. Like a throttled request in Kafka, it gets no partitions, and the client asks again."""
+    def _empty(self, request: Request, context: FetchContext, throttle_ms: int) -> bytes:
+        """The response to a throttled request, or to one without room for its state. It has no partitions, and the client asks again."""
         session_id = context.session_id
         if not context.incremental:
             self._services.sessions.remove(session_id)
             session_id = 0
-        parts, size = encode_fetch_response(request.api_version, 0, session_id, (), throttle_time_ms=1)
-        self._services.wheel.add(NO_ROOM_MS, partial(request.reply_parts, parts, size))
+        return b"".join(encode_fetch_response(request.api_version, 0, session_id, (), throttle_time_ms=throttle_ms)[0])
 
 
 class _PendingFetch:

@@ -27,6 +27,7 @@ from broker.serving.long_responses import respond_if_short
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
+from broker.settings import int_setting
 from wal.entry import META_TOPIC, GroupId
 
 AUTO_CREATE_TIMEOUT_MS = 5_000
@@ -172,7 +173,13 @@ class MetadataHandler:
         try:
             definition = broker.coordination.internal_topics.definition  # internal topics have their own settings
             topics = [definition(name) for name in names]
-            results = await broker.controller.create_topics(topics, AUTO_CREATE_TIMEOUT_MS, False)
+            results = await self._services.throttling.change_topics(
+                request,
+                topics,
+                lambda topic: topic.partition_count(int_setting(broker.settings, "num.partitions")),
+                lambda allowed: broker.controller.create_topics(allowed, AUTO_CREATE_TIMEOUT_MS, False),
+                refuses=True,
+            )
             errors = {name: result.error for name, result in zip(names, results, strict=True)}
         except KafkaError as error:
             errors = dict.fromkeys(names, error.code)

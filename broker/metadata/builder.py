@@ -318,6 +318,12 @@ class ImageBuilder:
             else:
                 del acls[key]
 
+    def _quotas_changed(self, record: r.QuotasChanged) -> None:
+        if record.values:
+            self._writable("quotas")[record.entity] = record.values
+        else:
+            self._writable("quotas").pop(record.entity, None)
+
     def _operation_applied(self, record: r.OperationApplied) -> None:
         answers = self._writable("answers")
         answers[record.request_id] = record.result
@@ -358,6 +364,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.TaskEnded: ImageBuilder._task_ended,
     r.CredentialChanged: ImageBuilder._credential_changed,
     r.AclsChanged: ImageBuilder._acls_changed,
+    r.QuotasChanged: ImageBuilder._quotas_changed,
     r.OperationApplied: ImageBuilder._operation_applied,
 }
 
@@ -407,4 +414,6 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
             yield r.CredentialChanged(user, mechanism, credential)
     for acls in image.acls.values():
         yield r.AclsChanged(acls)
+    for entity, values in image.quotas.items():
+        yield r.QuotasChanged(entity, dict(values))
     yield from map(r.OperationApplied, image.answers, image.answers.values())

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from broker.metadata.records import PartitionMove
 from broker.security.acls import Acls
 from broker.security.credentials import Credential
+from broker.security.quotas import Quotas
 from raft.core.replica_id import replica_of
 from wal.entry import GroupId, group_id
 
@@ -129,6 +130,7 @@ class MetadataImage:
     tasks: Mapping[int, TaskImage] = field(default_factory=dict)  # by task id, oldest first
     users: Mapping[str, dict[str, Credential]] = field(default_factory=dict, repr=False)  # by mechanism, the one that was changed last at the end
     acls: Acls = field(default_factory=dict, repr=False)  # whether they are enforced: `acl_operations.acls_are_enforced`
+    quotas: Quotas = field(default_factory=dict, repr=False)
 
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         found = self.topics.get(topic)

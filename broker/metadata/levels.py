@@ -13,6 +13,7 @@ LIMITS: Final = 3
 ACLS: Final = 4
 RANGES: Final = 5
 """No record type: ranges of emptied entries in the logs of partitions (`wal.gaps`)."""
+QUOTAS: Final = 6
 
-FEATURE_LEVEL: Final = 5
+FEATURE_LEVEL: Final = 6
 """The highest level that this version knows. Raise it for a new record type."""

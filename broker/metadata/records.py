@@ -14,6 +14,7 @@ import msgspec
 
 from broker.security.acls import Acl
 from broker.security.credentials import Credential
+from broker.security.quotas import Entity
 from wal.entry import Buffer
 from wal.errors import InvariantError
 
@@ -223,6 +224,13 @@ class AclsChanged(RecordBase, frozen=True, omit_defaults=True):
     removed: tuple[Acl, ...] = ()
 
 
+class QuotasChanged(RecordBase, frozen=True, omit_defaults=True):
+    """Replaces all quotas of an entity. Without values, the entity is removed."""
+
+    entity: Entity
+    values: dict[str, float] = {}
+
+
 class OperationApplied(RecordBase, frozen=True, omit_defaults=True):
     """Result of an operation, so that a retry after a lost response gets the same result."""
 
@@ -253,6 +261,7 @@ Record = (
     | TaskEnded
     | CredentialChanged
     | AclsChanged
+    | QuotasChanged
     | OperationApplied
 )
 

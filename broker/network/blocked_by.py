@@ -11,5 +11,6 @@ PRESSURE: Final = 8  # producers are paused, and the next request is a Produce
 CLOSING: Final = 16
 MEMORY: Final = 32  # the memory budget is short, and this connection holds more than its share
 TURN: Final = 64  # it waits in the queue of `Turns`
+QUOTA: Final = 128  # its client has exceeded a quota
 
-STOPS_READING: Final = IN_FLIGHT | WRITE | PRESSURE | CLOSING | MEMORY
+STOPS_READING: Final = IN_FLIGHT | WRITE | PRESSURE | CLOSING | MEMORY | QUOTA

@@ -96,6 +96,7 @@ class Connection(asyncio.BufferedProtocol):
         "_waiting",
         "administrative",
         "blocked",
+        "charge_time",
         "dispatch",
         "frame_limit_bytes",
         "held_bytes",
@@ -118,6 +119,7 @@ class Connection(asyncio.BufferedProtocol):
         self.dispatch: Callable[[Connection, Buffer], None] = listener.dispatch
         self.session: Session | None = None
         self.rights: Rights | None = None
+        self.charge_time: Callable[[int], None] | None = None
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[tuple[Buffer, int]] = deque()
         self.waiting_bytes = self.held_bytes = 0
@@ -347,6 +349,8 @@ class Connection(asyncio.BufferedProtocol):
             elapsed_ns += AROUND_NS
         share = self.administrative if administrative else self.steady
         share.turns.charge(share, elapsed_ns, now_ns)
+        if self.charge_time is not None:
+            self.charge_time(elapsed_ns)
         self._used_until_ns = now_ns
         self.turn_ns += elapsed_ns
         if self.turn_ns > TURN_SHARE_NS:
@@ -467,6 +471,14 @@ class Connection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         self.blocked &= ~blocked_by.WRITE
         self._schedule_turn()
+
+    def mute(self, muted: bool) -> None:
+        """Reading stops with the next `_update_reading`, so this may be called before the transport has begun to read."""
+        if muted:
+            self.blocked |= blocked_by.QUOTA
+        else:
+            self.blocked &= ~blocked_by.QUOTA
+            self._schedule_turn()
 
     def pressure_changed(self, paused: bool) -> None:
         """The node pauses or resumes its producers."""

@@ -43,9 +43,10 @@ class Dispatcher:
     """One per node. Use: `register` all routes, then pass it to the listeners.
 
     `intercept`: if set, it gets every request in place of the route's handler. For injected faults.
+    `meter`: if set, it sees every request before its handler. For quotas.
     """
 
-    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "intercept", "steady_keys", "warn")
+    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "intercept", "meter", "steady_keys", "warn")
 
     def __init__(self, stats: NetworkStats, now_ns: Callable[[], int] = time.perf_counter_ns) -> None:
         self._stats = stats
@@ -56,6 +57,7 @@ class Dispatcher:
         self._unknown = Route(-1, "unknown", (0, -1), NEVER_FLEXIBLE, lambda request: None, advertised=(0, -1), flexible_response_from=NEVER_FLEXIBLE)
         self.steady_keys: set[int] = set()
         self.intercept: Handler | None = None
+        self.meter: Callable[[Request], None] | None = None
         self.warn: Callable[[str], None] = log.warning
 
     def register(self, routes: Iterable[Route]) -> None:
@@ -100,6 +102,8 @@ class Dispatcher:
         route.stats.requests += 1
         request.started_ns = self._now_ns()
         try:
+            if self.meter is not None:
+                self.meter(request)
             if request.size > route.request_bytes_max:
                 raise ProtocolError(f"the request has {request.size} bytes, at most {route.request_bytes_max} are allowed; send smaller requests")
             coroutine = route.handle(request) if self.intercept is None else self.intercept(request)
@@ -119,6 +123,8 @@ class Dispatcher:
             connection.used(elapsed_ns, now_ns, route.administrative)
             if elapsed_ns > BUSY_NS:
                 self._was_busy(request, elapsed_ns)
+        elif self.meter is not None and connection.charge_time is not None:
+            connection.charge_time(elapsed_ns)
 
     def start(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine that ends `request`."""

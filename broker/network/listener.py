@@ -6,6 +6,7 @@ import asyncio
 import errno
 import logging
 import socket
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -19,7 +20,7 @@ from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.network.tls import Certificates, Greeting, Handshakes
 from broker.network.turns import Turns
-from raft.address import AddressError, is_wildcard, join_address
+from raft.address import AddressError, canonical_host, host_of, is_wildcard, join_address
 from raft.api import Clock
 from wal.entry import Buffer
 
@@ -50,6 +51,7 @@ class KafkaListener:
     """
 
     __slots__ = (
+        "_by_host",
         "_clock",
         "_connections",
         "_memory_limiter",
@@ -60,6 +62,7 @@ class KafkaListener:
         "_warnings",
         "_warnings_dropped",
         "administrative_turns",
+        "admit",
         "budget",
         "call_soon",
         "dispatch",
@@ -96,6 +99,9 @@ class KafkaListener:
         self.port = 0
         self.opened: Callable[[Connection], None] = lambda connection: None
         """Called for each new connection, before its first request."""
+        self.admit: Callable[[Connection, str, int], str] = lambda connection, host, already_open: ""
+        """Returns why a further connection from an address is refused, or ""."""
+        self._by_host: Counter[str] = Counter()
         self.call_soon: Callable[[Callable[[], None]], Any] = clock.call_soon
         self.steady_turns = Turns(lambda callback: self.call_soon(callback), clock.call_later, 0)
         self.administrative_turns = Turns(lambda callback: self.call_soon(callback), clock.call_later, REST_FACTOR)
@@ -179,15 +185,18 @@ class KafkaListener:
         return min(self.max_connections, self.limits.descriptors)
 
     def register(self, connection: Connection, descriptor: int) -> bool:
-        reason = ""
+        host = canonical_host(host_of(connection.peer))
         if len(self._connections) >= self.max_connections:
             reason = f"max.connections ({self.max_connections}) is reached"
         elif descriptor >= self.limits.descriptors:
             reason = f"{descriptor} file descriptors are open, the rest is reserved for the log and for other nodes; raise the limit (ulimit -n)"
+        else:
+            reason = self.admit(connection, host, self._by_host[host])
         if reason:
             self._refused(f"connection from {connection.peer} refused: {reason}")
             return False
         self._connections.add(connection)
+        self._by_host[host] += 1
         self.stats.connections += 1
         self.stats.connections_opened += 1
         self.opened(connection)
@@ -201,6 +210,10 @@ class KafkaListener:
         if connection in self._connections:
             self._connections.discard(connection)
             self.stats.connections -= 1
+            host = canonical_host(host_of(connection.peer))
+            self._by_host[host] -= 1
+            if not self._by_host[host]:
+                del self._by_host[host]
 
     def warn(self, text: str) -> None:
         """Log a warning, at most WARNINGS_PER_SWEEP per sweep, so that a port scan does not flood the log."""

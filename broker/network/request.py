@@ -50,6 +50,11 @@ class ClientConnection(Protocol):
     """Those that were found last; only `broker.serving.authorization` reads them."""
     dispatch: Callable[[Any, Buffer], None]
     frame_limit_bytes: int
+    charge_time: Callable[[int], None] | None
+    """Gets the nanoseconds that requests hold the event loop, if the client has a quota for them."""
+
+    def mute(self, muted: bool) -> None:
+        """Stop or resume handling further requests, because of a quota."""
 
     def completed(self, request: Request) -> None:
         """`request` has ended."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from broker.security.quotas import ALL_QUOTAS
+
 LATENCY_BUCKETS = 28
 
 
@@ -45,11 +47,13 @@ class NetworkStats:
         "connections_closed_slow",
         "connections_opened",
         "connections_refused",
+        "connections_throttled",
         "denied",
         "errors",
         "logins",
         "logins_failed",
         "requests_in_flight",
+        "throttled_ms",
     )
 
     def __init__(self) -> None:
@@ -64,11 +68,13 @@ class NetworkStats:
         self.connections_closed_idle = 0
         self.connections_closed_slow = 0
         self.connections_closed_malformed = 0
+        self.connections_throttled = 0
         self.denied = 0  # by ACLs
         self.errors = 0
         self.logins = 0
         self.logins_failed = 0
         self.requests_in_flight = 0
+        self.throttled_ms: dict[str, int] = dict.fromkeys(ALL_QUOTAS, 0)
 
     def api(self, key: int, name: str) -> ApiStats:
         """The counters of an API, created at first use."""

@@ -30,7 +30,6 @@ _HISTORY = re.compile(r"\. (?=v\d)")
 
 REASONS: dict[int, str] = {
     **dict.fromkeys((38, 39, 40, 41), _TOKENS),
-    49: "quotas are not implemented yet",
     **dict.fromkeys((4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82, 83, 84, 85, 86, 87), _INTERNAL),
     **dict.fromkeys((71, 72), _TELEMETRY),
     **dict.fromkeys((68, 69), _NEXT_GROUPS),

@@ -99,13 +99,17 @@ class ClientSide:
         self.dispatcher.warn = self.listener.warn
         self._authorizer.warn = self.listener.warn
         self._authorizer.update(base.image())
+        self._throttling = services.throttling
+        self._throttling.update()
+        self.listener.admit = self._throttling.addresses.admit
         self._authentication.attach(self.listener)
         self._base = base
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """Apply settings, users and ACLs that have changed."""
+        """Apply settings, users, ACLs and quotas that have changed."""
         self.listener.max_connections = number(self._base.settings, "max.connections", CONNECTIONS_MAX)
         self._authorizer.update(new)
+        self._throttling.update()
         self._authentication.changed(old, new)
 
     async def stop(self, grace_ms: int) -> None:

@@ -27,6 +27,7 @@ Response = Message | Build | Coroutine[Any, Any, Message]
 
 def route_of(api: Api[Any], services: Services) -> Route:
     handle = api.handler(services, api)
+    services.throttling.responses[api.key] = api.response
     if api.urgent_bytes != ANY_SIZE:
         handle = LargeRequests(services, api, handle).handle
     return Route(

@@ -18,6 +18,7 @@ from broker.serving.broker import Broker
 from broker.serving.codec_thread import CodecThread
 from broker.serving.fetch_session import FetchSessionCache
 from broker.serving.long_responses import LongResponses
+from broker.serving.throttling import Throttling
 from broker.serving.topic_settings import SettingsView
 from raft.address import canonical_host
 from wal.entry import META_TOPIC, GroupId
@@ -43,6 +44,7 @@ class Services:
         "reading",
         "sampler",
         "sessions",
+        "throttling",
         "wheel",
     )
 
@@ -57,6 +59,7 @@ class Services:
         self.sampler = sampler
         self.authentication = Authentication(broker, dispatcher)
         self.authorizer = Authorizer(dispatcher.stats, broker.static_settings)
+        self.throttling = Throttling(broker, dispatcher)
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
         self.open_fetches = budget.account("open fetches")

@@ -11,6 +11,7 @@ from broker.metadata.image import BrokerImage
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations import operations as o
 from broker.metadata.operations.machine import MetadataMachine
+from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.planning.assignment import BrokerLoad, place
 from broker.metadata.records import CredentialChanged, PartitionMove, decode_records, encode_records
 from broker.security.acls import Acl, AclFilter
@@ -62,8 +63,12 @@ def operations() -> st.SearchStrategy[o.Operation]:
         st.builds(AclFilter, st.integers(1, 3), st.sampled_from([None, "a"]), st.just(1), st.none(), st.none(), st.integers(1, 4), st.just(1)),
         max_size=2,
     )
+    entities = st.sampled_from([(("user", "ann"),), (("client-id", None), ("user", "ann")), (("ip", "::1"),)])
+    values = st.tuples(st.sampled_from(["request_percentage", "connection_creation_rate"]), st.sampled_from([None, 1.0, 2.5]))
+    quota = st.builds(QuotaChange, entities, st.tuples(values))
     return st.one_of(
         register,
+        st.builds(AlterQuotas, st.lists(quota, min_size=1, max_size=3).map(tuple)),
         st.builds(o.CreateAcls, acls.map(tuple)),
         st.builds(o.DeleteAcls, filters.map(tuple)),
         st.builds(o.StartTask, kinds, st.just("work"), st.just(5), moves, NODES, nodes),

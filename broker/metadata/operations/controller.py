@@ -16,7 +16,7 @@ import msgspec
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import ACLS, CREDENTIALS
+from broker.metadata.levels import ACLS, CREDENTIALS, QUOTAS
 from broker.metadata.operations.draft import ItemResult, OperationResult, check_level
 from broker.metadata.operations.machine import MetadataMachine, PendingOperation
 from broker.metadata.operations.operations import (
@@ -44,6 +44,7 @@ from broker.metadata.operations.operations import (
     TopicKey,
     UnregisterBroker,
 )
+from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.operations.topics import creation_steps
 from broker.metadata.records import CredentialChanged
 from broker.security.acls import Acl, AclFilter
@@ -244,6 +245,11 @@ class Controller:
         """Returns one result per filter, with the ACLs that it matched."""
         check_level(self._machine.image, ACLS)
         return (await self.submit(DeleteAcls(tuple(filters)), timeout_ms)).items
+
+    async def alter_quotas(self, changes: Sequence[QuotaChange], validate_only: bool, timeout_ms: int) -> Sequence[ItemResult]:
+        """Returns one result per change."""
+        check_level(self._machine.image, QUOTAS)
+        return (await self.submit(AlterQuotas(tuple(changes), validate_only), timeout_ms)).items
 
     async def settle_reassignment(self, topic_id: bytes, partition: int, replicas: Sequence[int], timeout_ms: int = INTERNAL_TIMEOUT_MS) -> None:
         """Report, as leader of the partition's group, that its members are exactly the target replicas."""

@@ -17,6 +17,7 @@ from broker.metadata.operations.acls import CreateAcls, DeleteAcls
 from broker.metadata.operations.acls import check_settings as check_acl_settings
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.quotas import AlterQuotas
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
@@ -383,6 +384,7 @@ Operation = (
     | CreateAcls
     | DeleteAcls
     | UseRanges
+    | AlterQuotas
 )
 
 __all__ = [

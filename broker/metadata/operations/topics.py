@@ -47,6 +47,9 @@ class NewTopic(msgspec.Struct, frozen=True, omit_defaults=True):
     configs: dict[str, str | None] = {}
     topic_id: bytes = b""
 
+    def partition_count(self, default: int) -> int:
+        return len(self.assignments) or (self.partitions if self.partitions > 0 else default)
+
     def check(self) -> None:
         """Check everything that does not depend on the cluster's state. Raises KafkaError."""
         check_topic_name(self.name)
@@ -120,7 +123,7 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
 
 def creation_steps(topics: tuple[NewTopic, ...], policy: ControllerPolicy) -> list[tuple[NewTopic, ...]]:
     """Split `topics` into operations that place their replicas within some 20 ms. Those that exceed the limit stay together, to be refused."""
-    counts = [len(topic.assignments) or (topic.partitions if topic.partitions > 0 else policy.default_partitions) for topic in topics]
+    counts = [topic.partition_count(policy.default_partitions) for topic in topics]
     if sum(counts) > policy.partitions_per_request_max:
         return [topics]
     steps: list[tuple[NewTopic, ...]] = []

@@ -19,6 +19,7 @@ from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult
 from broker.metadata.operations.operations import AlterCredentials, CreateAcls, DeleteAcls, NewTopic
+from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.records import CredentialChanged
 from broker.network import blocked_by
 from broker.network.connection import Connection
@@ -262,6 +263,13 @@ class FakeController:
         draft = Draft(self._broker.image, ControllerPolicy())
         items = AlterCredentials(tuple(changes)).execute(draft).items
         self._broker.change_image(users=draft.image.users)
+        return items
+
+    async def alter_quotas(self, changes: Sequence[QuotaChange], validate_only: bool, timeout_ms: int) -> Sequence[ItemResult]:
+        self._called("quotas", list(changes))
+        draft = Draft(self._broker.image, ControllerPolicy())
+        items = AlterQuotas(tuple(changes), validate_only).execute(draft).items
+        self._broker.change_image(quotas=draft.image.quotas)
         return items
 
     async def create_acls(self, acls: Sequence[Acl], timeout_ms: int) -> Sequence[ItemResult]:
@@ -546,6 +554,8 @@ class World:
         self.listener = KafkaListener(self.dispatcher, self.clock, self.stats, self.pressure, limits, max_connections)
         self.listener.administrative_turns.rest_factor = 0  # the clock stands still
         self.services.authentication.attach(self.listener)
+        self.listener.admit = self.services.throttling.addresses.admit
+        self.services.throttling.update()
 
     def client(self, user: str = "") -> Client:
         """A connection of `user`; "" = without a login."""
