@@ -72,8 +72,10 @@ _NETWORK = (
     _static("socket.request.max.bytes", _T.INT, "104857600", "Size limit of a request; a larger one closes the connection.", _POSITIVE, acts=True),
     _static("request.timeout.ms", _T.INT, "30000", "Timeout of requests between nodes.", _POSITIVE),
     _dynamic("max.connections", _T.INT, str(INT_MAX), "Limit of client connections; further ones are refused.", _POSITIVE, acts=True),
-    _dynamic("max.connections.per.ip", _T.INT, str(INT_MAX), "Limit of connections from one IP address.", _NOT_NEGATIVE),
-    _dynamic("max.connections.per.ip.overrides", _T.STRING, "", "Exceptions from max.connections.per.ip, as address:count, comma separated."),
+    _dynamic("max.connections.per.ip", _T.INT, str(INT_MAX), "Limit of connections from one IP address.", _NOT_NEGATIVE, acts=True),
+    _dynamic(
+        "max.connections.per.ip.overrides", _T.STRING, "", "Exceptions from max.connections.per.ip, as address:count, comma separated.", acts=True
+    ),
     _dynamic("max.connection.creation.rate", _T.INT, str(INT_MAX), "New connections per second.", _POSITIVE),
     _static("connections.max.idle.ms", _T.LONG, "600000", "Idle connections are closed after this time; -1 = never.", Range(-1), acts=True),
     _static("connections.max.reauth.ms", _T.LONG, "0", "Maximum lifetime of an authenticated session; 0 = unlimited.", _NOT_NEGATIVE, acts=True),
@@ -216,8 +218,8 @@ _FETCH_AND_PRODUCERS = (
         "producer.id.expiration.ms", _T.INT, "86400000", "State of a producer id is removed after this time without records.", _POSITIVE, acts=True
     ),
     _static("producer.id.expiration.check.interval.ms", _T.INT, "600000", "Interval of the check for expired producer ids.", _POSITIVE),
-    _static("quota.window.num", _T.INT, "11", "Number of samples for quotas.", _POSITIVE),
-    _static("quota.window.size.seconds", _T.INT, "1", "Duration of one sample for quotas.", _POSITIVE),
+    _static("quota.window.num", _T.INT, "11", "A client may use its quota for so many windows, less one, at once.", _POSITIVE, acts=True),
+    _static("quota.window.size.seconds", _T.INT, "1", "Duration of one window for quotas.", _POSITIVE, acts=True),
 )
 
 _COORDINATORS = (

@@ -24,6 +24,7 @@ from cli.ctl import (
     membership,
     moves,
     node,
+    quota,
     recovery,
     task,
     top,
@@ -49,6 +50,7 @@ app.add_typer(context.app, name="context")
 app.add_typer(task.app, name="task")
 app.add_typer(user.app, name="user")
 app.add_typer(acl.app, name="acl")
+app.add_typer(quota.app, name="quota")
 
 
 data.add_to(app)

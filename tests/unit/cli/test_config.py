@@ -213,8 +213,8 @@ def test_the_printed_configuration_can_be_loaded_again(write):
 
 
 def test_settings_without_effect_cause_a_warning():
-    assert load({}, {}, None, {"quota.window.num": "5", "log.preallocate": "true"}).warnings == [
-        "these Kafka settings are accepted, but not implemented; they have no effect: quota.window.num"
+    assert load({}, {}, None, {"max.connection.creation.rate": "5", "log.preallocate": "true"}).warnings == [
+        "these Kafka settings are accepted, but not implemented; they have no effect: max.connection.creation.rate"
     ]
 
 

@@ -283,10 +283,12 @@ def test_problems_and_the_clock_of_another_node_are_reported(node):
 def test_documented_metrics_are_exported(node):
     view = run(node)
     node.base.flush_ms.observe(3)
+    node.base.stats.throttled_ms["producer_byte_rate"] = 1500
     lines = MetricsText(view.families).render().decode().splitlines()
     for expected in (
         "chronik_cluster_nodes 3.0",
         "chronik_raft_state 1.0",
+        'chronik_quota_throttle_seconds_total{quota="producer_byte_rate"} 1.5',
         'chronik_raft_term{partition="__meta"} 4.0',
         "chronik_raft_log_index 100.0",
         'chronik_raft_replication_lag_entries{node="3"} 7.0',

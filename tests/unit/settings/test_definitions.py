@@ -134,8 +134,8 @@ def test_passwords_are_sensitive():
 
 
 def test_without_effect_returns_settings_that_are_not_implemented():
-    assert without_effect({"num.partitions": "1", "quota.window.num": "5", "log.preallocate": "true", "x": "y"}, BROKER_SETTINGS) == [
-        "quota.window.num"
+    assert without_effect({"num.partitions": "1", "max.connection.creation.rate": "5", "log.preallocate": "true", "x": "y"}, BROKER_SETTINGS) == [
+        "max.connection.creation.rate"
     ]
     assert without_effect({"cleanup.policy": "delete,compact"}, TOPIC_SETTINGS) == []
 

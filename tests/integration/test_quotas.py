@@ -1,0 +1,67 @@
+"""Quotas with unmodified clients on a real node. Only upper limits of rates are checked, which hold on a slow machine, too."""
+
+import json
+import time
+
+import pytest
+from aiokafka import AIOKafkaConsumer
+from confluent_kafka import Producer
+from kafka import KafkaConsumer
+from typer.testing import CliRunner
+
+from chronik.testing import Cluster
+from cli.ctl.app import app
+
+RATE, RECORD, RECORDS = 102_400, b"x" * 10_240, 35
+SECONDS_MIN = 1.4
+"""The records are worth 3.5 s. One second is the allowed burst, and the last response may have another."""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(settings={"quota.window.num": "2"}) as cluster:
+        yield cluster
+
+
+def ctl(cluster, line, code=0):
+    found = CliRunner().invoke(app, [*line.split(), "--bootstrap-server", cluster.bootstrap_servers, "--format", "json"])
+    assert found.exit_code == code, found.output
+    return found.output
+
+
+async def test_clients_are_slowed_down_and_get_every_record(cluster):
+    cluster.create_topic("t")
+    ctl(cluster, "quota set producer_byte_rate=100KiB consumer_byte_rate=100KiB --for-client *")
+    cluster.restart()
+    servers, start = cluster.bootstrap_servers, time.monotonic()
+    producer = Producer({"bootstrap.servers": servers, "batch.num.messages": 1})
+    for _ in range(RECORDS):
+        producer.produce("t", RECORD)
+    assert producer.flush(60) == 0
+    assert time.monotonic() - start > SECONDS_MIN
+
+    start, consumer = time.monotonic(), KafkaConsumer("t", bootstrap_servers=servers, auto_offset_reset="earliest", consumer_timeout_ms=60_000)
+    assert [next(consumer).offset for _ in range(RECORDS)] == list(range(RECORDS))
+    assert time.monotonic() - start > SECONDS_MIN
+    consumer.close()
+
+    start = time.monotonic()
+    async with AIOKafkaConsumer("t", bootstrap_servers=servers, auto_offset_reset="earliest") as other:
+        assert [(await other.getone()).offset for _ in range(RECORDS)] == list(range(RECORDS))
+        assert time.monotonic() - start > SECONDS_MIN
+
+    assert len(ctl(cluster, "consume t").splitlines()) == RECORDS
+    ctl(cluster, "quota unset producer_byte_rate --for-client *")
+    assert json.loads(ctl(cluster, "quota list")) == [{"user": None, "client_id": "*", "ip": None, "quota": "consumer_byte_rate", "value": RATE}]
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("producer_byte_rate=1", "say whose quota"),
+        ("speed=1 --for-user a", "there is no quota"),
+        ("producer_byte_rate=fast --for-user a", "no valid value"),
+    ],
+)
+def test_wrong_commands_are_explained(cluster, line, text):
+    assert text in ctl(cluster, f"quota set {line}", 2)
