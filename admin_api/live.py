@@ -100,7 +100,8 @@ class LiveFeed:
             elif len(set(hosts.values())) > 1:
                 host = hosts.get(info["node_id"], host)
             ports = _bound_ports(member for member in members if not member.get("advertised_host"))
-            return {"kafka": join_address(host, port), "hosts": {}, "ports": ports, "tls": asdict(self._config.live_tls)}
+            files = {name: value for name, value in asdict(self._config.live_tls).items() if name.endswith("_file")}
+            return {"kafka": join_address(host, port), "hosts": {}, "ports": ports, "tls": files}
         if bound not in _ANY:  # the brokers may not listen at their Raft hosts
             hosts = {info["node_id"]: host}
         return {"kafka": join_address(host, port), "hosts": hosts, "ports": _bound_ports(one for one in members if one["node_id"] in hosts)}

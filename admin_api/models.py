@@ -130,6 +130,7 @@ class ClusterMember(BaseModel):
     bound_kafka_port: int | None = None
     admin_port: int | None = None
     advertised_host: str | None = None
+    listeners: dict[str, str] | None = None
     rack: str | None = None
     version: str | None = None
     round_trip_ms: int | None = None

@@ -6,7 +6,7 @@ Addresses are "host:port".
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -48,6 +48,21 @@ class RaftConfig:
     max_pending_bytes: int = 64 * MIB
 
 
+TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class KeyStores:
+    """Kafka's `ssl.*` settings. `key_pem` (with its certificates) and `trust_pem` replace the files, which may also be in PKCS #12 format."""
+
+    key_pem: str = ""
+    trust_pem: str = ""
+    password: str = ""
+    key_password: str = ""
+    trust_password: str = ""
+    certificate_optional: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
     """Files in PEM format. `key_file` "": the key is in `cert_file`. With `ca_file`, the other side needs a certificate of these authorities."""
@@ -55,6 +70,46 @@ class TlsConfig:
     cert_file: str
     key_file: str = ""
     ca_file: str = ""
+    _: KW_ONLY
+    stores: KeyStores | None = None
+    versions: tuple[str, ...] = TLS_VERSIONS
+    ciphers: str = ""  # of TLS 1.2, as OpenSSL lists them; "": Python's default
+
+    @property
+    def checks_clients(self) -> bool:
+        return bool(self.ca_file or (self.stores is not None and self.stores.trust_pem))
+
+
+@dataclass(frozen=True, slots=True)
+class ListenerConfig:
+    """A listener for clients. `name` "": the short form, made of `kafka_port` and its relatives in `NodeConfig`, which describes the addresses."""
+
+    name: str = ""
+    host: str = "0.0.0.0"
+    port: int = 9092
+    advertised_host: str = ""
+    advertised_port: int = 0
+    shared_port: int = 0
+    tls: TlsConfig | None = None
+    mechanisms: tuple[str, ...] = ()
+    """Clients must log in with one of them; see `broker.settings.live.required_mechanisms`."""
+    plain_users: dict[str, str] | None = field(default=None, repr=False)
+    """Passwords for PLAIN; None: it accepts the users of the cluster."""
+    lifetimes_ms: dict[str, int] = field(default_factory=dict)
+    """Replaces `connections.max.reauth.ms`, by mechanism."""
+    principal_rules: str = ""
+    """They turn a client's certificate into its user; "": it names no user."""
+    position: int = 0
+    """Among the configured listeners for clients."""
+    closed: str = ""
+    """Why it is not opened, as "what; what to do"."""
+
+    @property
+    def why_closed(self) -> str:
+        return f"listener {self.name} (port {self.shared_port or self.port}) stays closed: {self.closed}"
+
+
+PLAIN_LISTENER = ListenerConfig()
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +190,15 @@ class NodeConfig:
     network: NetworkConfig = field(default_factory=NetworkConfig)
     kafka: Mapping[str, str] = field(default_factory=dict, repr=False)
     cpu_profile: bool = False
+    listeners: tuple[ListenerConfig, ...] = ()
+    """Kafka's `listeners`, if they act. `kafka_host` and `kafka_port` are then those of the first open one."""
+
+    @property
+    def open_listeners(self) -> tuple[ListenerConfig, ...]:
+        """Never empty."""
+        if self.listeners:
+            return tuple(one for one in self.listeners if not one.closed)
+        return (ListenerConfig("", self.kafka_host, self.kafka_port, self.advertised_host, self.advertised_port, self.shared_port, self.kafka_tls),)
 
     @property
     def admin_host(self) -> str:

@@ -11,6 +11,7 @@ import re
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from cli.kafka_settings import protection_warnings, setting_warnings
 from cli.kafka_setup import derive_keys
 from cli.kafka_variables import kafka_variables, take_kafka_settings
 from cli.keys import CEILINGS, KEYS, NODE_TLS_KEYS, SEGMENT_SIZE_UNIT, Kind
+from cli.listeners import acts, read_listeners, short_form_tls
 from cli.settings import ConfigError as ConfigError
 from cli.settings import Settings as Settings
 from cli.settings import cluster_enabled as cluster_enabled
@@ -70,6 +72,7 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     _read_paths(settings)
     _read_token(settings)
     _read_advertised_host(settings)
+    read_listeners(settings)
     if not settings.problems:
         _check_relations(settings)
     if settings.problems:
@@ -138,8 +141,10 @@ def _keep_within_limits(settings: Settings) -> None:
 
 
 def _warn_of_kafka_settings(settings: Settings, env: Mapping[str, str]) -> None:
-    given = settings.kafka | settings.only_in_kafka
+    given = {name: text for name, text in (settings.kafka | settings.only_in_kafka).items() if not acts(settings, name)}
     settings.warnings += setting_warnings(given, settings.values["kafka_setup"] is True)
+    if settings.listeners:
+        return  # each has the protection that its protocol names
     settings.warnings += protection_warnings(
         given | {name: bare(env[variable]) for variable, name in kafka_variables(env).items()},
         tls=bool(settings.text("kafka_tls.cert_file")),
@@ -214,12 +219,11 @@ def _check_relations(settings: Settings) -> None:
     except ValueError as error:
         problems.append(str(error))
         return
-    ports = {"kafka_port": settings.number("kafka_port"), "admin_port": settings.number("admin_port"), "the port of cluster.node_addr": raft_port}
-    for first, second in (
-        ("kafka_port", "admin_port"),
-        ("kafka_port", "the port of cluster.node_addr"),
-        ("admin_port", "the port of cluster.node_addr"),
-    ):
+    ports = {f"the port of listener {one.name}": one.port for one in settings.listeners} or {"kafka_port": settings.number("kafka_port")}
+    ports["admin_port"] = settings.number("admin_port")
+    if not settings.listeners or cluster_enabled(settings):
+        ports["the port of cluster.node_addr"] = raft_port
+    for first, second in combinations(ports, 2):
         if ports[first] == ports[second]:
             problems.append(f"{first} and {second} are both {ports[first]}; give each listener its own port")
     try:
@@ -293,6 +297,7 @@ def node_config(settings: Settings) -> NodeConfig:
     )
     enabled = cluster_enabled(settings)
     cert_file = settings.text("kafka_tls.cert_file")
+    encrypted = next((one.tls is not None for one in settings.listeners if not one.closed), bool(cert_file))
     live_ca_file = settings.text("kafka_tls.live_ca_file")
     return NodeConfig(
         node_id=settings.number("cluster.node_id") + WORKER_STRIDE * settings.number("cluster.worker"),
@@ -312,7 +317,8 @@ def node_config(settings: Settings) -> NodeConfig:
         kafka_host=settings.text("kafka_host"),
         kafka_port=settings.number("kafka_port"),
         shared_port=settings.number("shared_port"),
-        kafka_tls=TlsConfig(cert_file, settings.text("kafka_tls.key_file"), settings.text("kafka_tls.client_ca_file")) if cert_file else None,
+        kafka_tls=short_form_tls(settings),
+        listeners=settings.listeners,
         admin=AdminConfig(
             host=settings.text("admin_host"),
             port=settings.number("admin_port"),
@@ -321,7 +327,7 @@ def node_config(settings: Settings) -> NodeConfig:
             trust_loopback=settings.values["admin.trust_loopback"] is True,
             kafka_exporter_metrics=settings.values["admin.kafka_exporter_metrics"] is True,
             socket=Path(settings.text("admin.socket")) if settings.text("admin.socket") else None,
-            live_tls=TlsConfig(cert_file, settings.text("kafka_tls.key_file"), live_ca_file) if cert_file and live_ca_file else None,
+            live_tls=TlsConfig(cert_file, settings.text("kafka_tls.key_file"), live_ca_file) if encrypted and live_ca_file else None,
         ),
         raft_host=raft_host,
         raft_port=raft_port,

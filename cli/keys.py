@@ -286,6 +286,7 @@ _DEFINITIONS = (
     Key("cluster.storage.scrub_bytes_per_second", Kind.SIZE, 4 * MIB, "Rate at which old segments are checked for damage; 0: never.", 0, 2**31 - 1),
     Key("cluster.storage.scrub_interval_secs", Kind.SECONDS, 86_400, "How often all old segments are checked for damage, if the rate allows it.", 1),
     Key("workers.count", Kind.COUNT, "1", "Worker processes, each a broker of its own; auto: one per core.", env=("CLUSTER_WORKERS", "WORKERS")),
+    Key("workers.listeners", Kind.TEXT, "", "The listeners of one worker. Set by its supervisor.", secret=True),
     Key("workers.first_port", Kind.INT, 0, "First of three ports for each worker; 0: kafka_port + 100.", 0, _PORT),
     Key("workers.memory_limit", Kind.SIZE, 1024 * MIB, "Bytes of memory for one worker.", 128 * MIB, env=("WORKER_MEMORY_LIMIT",)),
     Key("workers.memory_limit_total", Kind.SIZE, 0, "Bytes of memory for all workers; 0: that of the machine or cgroup."),

@@ -18,9 +18,9 @@ from cli.worker_directories import check_volume, with_data
 def check_machine(settings: Settings) -> None:
     """Raise ConfigError with all that would stop a start here, except ports that are in use."""
     config = node_config(settings)
-    hosts = {config.kafka_host, config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
+    hosts = {*(one.host for one in config.open_listeners), config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
     checks: list[Callable[[], object]] = [partial(_check_data, settings, config)]
-    checks += [partial(Certificates, tls) for tls in (config.kafka_tls, config.network.tls) if tls is not None]
+    checks += [partial(Certificates, tls) for tls in (*(one.tls for one in config.open_listeners), config.network.tls) if tls is not None]
     checks += [partial(check_port, host, 0, "") for host in sorted(hosts)]
     problems = []
     for check in checks:

@@ -61,7 +61,7 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
         check_ports(config)
         for warning in file_modes.restrict_existing_files(config):
             log.warning("%s", warning)
-        for tls in filter(None, (config.kafka_tls, config.network.tls)):
+        for tls in filter(None, (*(one.tls for one in config.open_listeners), config.network.tls)):
             from broker.network.tls import Certificates
 
             Certificates(tls)  # before the node joins: nobody could connect to it
@@ -133,7 +133,8 @@ def _unusable(directory: Path, why: str) -> StartError:
 
 def check_ports(config: NodeConfig) -> None:
     """Check that the ports are free before the node starts. Raises StartError that names the process that uses a port."""
-    check_port(config.kafka_host, config.kafka_port, "--kafka-port")
+    for one in config.open_listeners:
+        check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
     check_port(config.admin_host, config.admin_port, "--admin-port")
     if config.cluster_enabled:
         check_port(config.raft_host, config.raft_port, "--node-addr")

@@ -12,13 +12,16 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+
+import msgspec
 
 import chronik
 from admin_api.local import MessageLimits, socket_path, sockets_in
 from admin_api.local_token import LocalToken
-from broker.config import MIB, WORKER_STRIDE, NodeConfig
+from broker.config import MIB, WORKER_STRIDE, ListenerConfig, NodeConfig
 from broker.io.machine import BUDGET_SHARE, cores, memory_bytes
 from cli.config import DEFAULT_FILE, ConfigError, Settings, cluster_enabled, node_config, split_address
 from cli.config_sources import own_variable
@@ -37,6 +40,8 @@ from supervisor.worker import ExitCodes, Limits
 log = logging.getLogger("chronik_server")
 
 LOOPBACK = "127.0.0.1"
+LISTENER_PORT_STEP = 1_000
+"""Distance between the ports of one worker for its listeners; more than all workers need."""
 _OWN = ("CHRONIK_CONFIG", "CHRONIK_READY_FD", "NOTIFY_SOCKET")
 """Variables for the supervisor only: the configuration is passed on as a whole, and the supervisor reports when all workers are ready."""
 
@@ -75,7 +80,8 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
     changed: dict[str, Value] = {
         "kafka_port": port,
         "advertised_host": config.advertised_host,
-        "advertised_port": _advertised_port(config, port),
+        "advertised_port": _advertised_port(config.open_listeners[0], port),
+        "workers.listeners": msgspec.json.encode(_listeners(config, port)).decode(),
         "shared_port": config.kafka_port,
         "admin_port": admin_port,
         "admin.socket": str(socket),
@@ -98,11 +104,25 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
     return WorkerPlan(number, broker_id, port, socket, data_dir, command, _environment(settings, changed, kafka), outside)
 
 
-def _advertised_port(config: NodeConfig, port: int) -> int:
-    """A port mapping moves the ports of all workers by the same distance as `kafka_port`. Raises ConfigError."""
-    if not config.advertised_port:
+def _listeners(config: NodeConfig, first_port: int) -> list[ListenerConfig]:
+    """The named listeners of the worker with `first_port`. Raises ConfigError."""
+    found = [one for one in config.listeners if one.closed]
+    taken = {config.admin_port, config.raft_port, *(one.port for one in config.listeners)}
+    for number, one in enumerate(config.open_listeners if config.listeners else ()):
+        port = first_port + LISTENER_PORT_STEP * number
+        if one.port == config.raft_port:
+            raise ConfigError([f"listener {one.name} has port {one.port}, on which workers reach each other; change it, or cluster.node_addr"])
+        if port > 65_535 or port in taken or 0 <= one.port - first_port < PORTS_EACH:
+            raise ConfigError([f"the ports of a worker ({port} for listener {one.name}) are too high or taken; change workers.first_port"])
+        found.append(replace(one, port=port, shared_port=one.port, advertised_port=_advertised_port(one, port)))
+    return found
+
+
+def _advertised_port(listener: ListenerConfig, port: int) -> int:
+    """A port mapping moves the ports of all workers by the same distance as the shared one. Raises ConfigError."""
+    if not listener.advertised_port:
         return 0
-    moved = port + config.advertised_port - config.kafka_port
+    moved = port + listener.advertised_port - listener.port
     if not 0 < moved <= 65_535:
         raise ConfigError([f"the worker on port {port} would be advertised on port {moved}; change advertised_port or workers.first_port"])
     return moved
@@ -139,7 +159,8 @@ def check_memory(settings: Settings, number: int) -> None:
 
 
 def _check_ports(config: NodeConfig, plan: WorkerPlan) -> None:
-    check_port(config.kafka_host, plan.kafka_port, "workers.first_port")
+    for number, one in enumerate(config.open_listeners):
+        check_port(one.host, plan.kafka_port + LISTENER_PORT_STEP * number, "workers.first_port")
     if plan.number:
         check_port(config.raft_host, plan.kafka_port + 1, "workers.first_port")
         check_port(config.admin_host, plan.kafka_port + 2, "workers.first_port")
@@ -245,7 +266,8 @@ def run(settings: Settings, on_ready: Callable[[], None], follows: bool) -> int:
     check_memory(settings, number)
     check_volume(config.data_dir, number)
     if not any(running_pid(plan) for plan in planned):
-        check_port(config.kafka_host, config.kafka_port, "--kafka-port")
+        for one in config.open_listeners:
+            check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
         for plan in planned:
             _check_ports(config, plan)
     with only_supervisor(config.data_dir):

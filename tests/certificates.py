@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 _KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 
@@ -22,6 +25,21 @@ def make_authority(folder: Path, name: str = "ca") -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     _openssl("req", "-x509", *_KEY, "-days", "2", "-subj", f"/CN={name}", "-keyout", folder / f"{name}.key", "-out", folder / f"{name}.pem")
     return folder / f"{name}.pem"
+
+
+def make_pkcs12(certificate: Path, password: str, *options: str | Path) -> Path:
+    store, key = certificate.with_suffix(".p12"), certificate.with_suffix(".key")
+    _openssl("pkcs12", "-export", "-in", certificate, "-inkey", key, "-passout", f"pass:{password}", "-out", store, *options)
+    return store
+
+
+def expire(authority: Path, certificate: Path) -> None:
+    """Sign it again, valid until yesterday."""
+    old, end = x509.load_pem_x509_certificate(certificate.read_bytes()), datetime.now(UTC) - timedelta(days=1)
+    key = serialization.load_pem_private_key(authority.with_suffix(".key").read_bytes(), None)
+    new = x509.CertificateBuilder().issuer_name(old.issuer).subject_name(old.subject).public_key(old.public_key()).serial_number(1)
+    signed = new.not_valid_before(end - timedelta(days=1)).not_valid_after(end).sign(key, hashes.SHA256())
+    certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
 
 
 def make_certificate(authority: Path, name: str) -> tuple[Path, Path]:

@@ -23,12 +23,12 @@ def handle(services: Services, request: Request, body: DescribeClusterRequest) -
         return DescribeClusterResponse(error_code=code, error_message="This is a broker; controllers have no endpoints of their own.")
     image = services.broker.image
     brokers = []
-    for broker in image.brokers.values():
+    for broker in services.brokers(request).values():
         host, port = services.address(broker, request)
         brokers.append(DescribeClusterBroker(broker_id=broker.node_id, host=host, port=port, rack=broker.rack))
     controller_id = services.broker.controller.controller_id
     response = DescribeClusterResponse(
-        cluster_id=image.cluster_id, controller_id=controller_id if controller_id in image.brokers else -1, brokers=brokers
+        cluster_id=image.cluster_id, controller_id=controller_id if controller_id in services.brokers(request) else -1, brokers=brokers
     )
     if body.include_cluster_authorized_operations:
         response.cluster_authorized_operations = cluster_operations(services.authorizer.rights(request.connection))

@@ -97,7 +97,7 @@ def _find(services: Services, request: Request, topic: str, key: str) -> Coordin
     broker = services.broker
     group = _partition_of(broker, topic, key)
     leader_id = -1 if group is None else broker.leaders.leader_of(group)[0]
-    leader = broker.image.brokers.get(leader_id)
+    leader = services.brokers(request).get(leader_id)
     if leader is None:
         return _missing(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")
     host, port = services.address(leader, request)

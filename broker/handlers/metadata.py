@@ -209,11 +209,11 @@ class MetadataHandler:
                 topics.begin_topic(topic.error, topic.name, topic.topic_id, False, 0)
                 topics.end_topic()
             elif _may_see(rights, topic):
-                yield from self._describe(topic, topics)
+                yield from self._describe(request, topic, topics)
                 wanted = body.include_topic_authorized_operations
                 topics.end_topic(allowed_operations(rights, Resource.TOPIC, topic.name) if wanted else NO_OPERATIONS)
         image, brokers = services.broker.image, []
-        for broker in image.brokers.values():
+        for broker in services.brokers(request).values():
             host, port = services.address(broker, request)
             brokers.append(MetadataResponseBroker(node_id=broker.node_id, host=host, port=port, rack=broker.rack))
         # Every broker accepts changes, so this one stands in during an election. After -1, librdkafka would wait without asking again.
@@ -221,7 +221,7 @@ class MetadataHandler:
         response = MetadataResponse(
             brokers=brokers,
             cluster_id=image.cluster_id or None,
-            controller_id=next((node for node in candidates if node in image.brokers), -1),
+            controller_id=next((node for node in candidates if node in services.brokers(request)), -1),
         )
         if body.include_cluster_authorized_operations:
             response.cluster_authorized_operations = cluster_operations(rights)
@@ -244,10 +244,10 @@ class MetadataHandler:
         code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
         return _Refused(code, asked.name, asked.topic_id if asked.name is None else ZERO_ID)
 
-    def _describe(self, topic: TopicImage, topics: TopicsWriter) -> Steps[None]:
+    def _describe(self, request: Request, topic: TopicImage, topics: TopicsWriter) -> Steps[None]:
         """Begin the topic, and write its partitions."""
         broker = self._services.broker
-        registered, leaders = frozenset(broker.image.brokers), broker.leaders
+        registered, leaders = frozenset(self._services.brokers(request)), broker.leaders
         topics.begin_topic(ErrorCode.NONE, topic.name, topic.topic_id, topic.internal, len(topic.partitions))
         for start in range(0, len(topic.partitions), ELEMENTS_PER_STEP):
             some = topic.partitions[start : start + ELEMENTS_PER_STEP]

@@ -7,23 +7,50 @@ host that it has used. So every node of a cluster gives the same answer: clients
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
-from broker.config import NodeConfig
+from broker.config import ListenerConfig, NodeConfig
 from broker.metadata.image import BrokerImage
+from broker.metadata.records import AdvertisedListener
 from raft.address import host_of, ip_of, is_loopback, is_wildcard
 
 
 def own_address(config: NodeConfig) -> tuple[str, int]:
     """Host and port that a broker registers. The host is "" if the default is right."""
-    return config.advertised_host or _separate_host(config), config.advertised_port or config.kafka_port
+    return _address(config, config.open_listeners[0])
 
 
-def _separate_host(config: NodeConfig) -> str:
+def own_listeners(config: NodeConfig) -> tuple[AdvertisedListener, ...]:
+    named = (one for one in config.open_listeners if one.name)
+    return tuple(AdvertisedListener(one.name, *_address(config, one), bool(one.plain_users or one.principal_rules)) for one in named)
+
+
+def _address(config: NodeConfig, listener: ListenerConfig) -> tuple[str, int]:
+    return listener.advertised_host or _separate_host(config, listener), listener.advertised_port or listener.port
+
+
+def seen_through(via: ListenerConfig, brokers: Mapping[int, BrokerImage]) -> Mapping[int, BrokerImage]:
+    """The brokers that have a listener with the name of `via`, each with its host and port.
+
+    The port of a broker without named listeners corresponds to the first listener of the others, so that a cluster can change node by node.
+    """
+    if not via.name:
+        return brokers
+    found = {}
+    for number, broker in brokers.items():
+        if same := next((one for one in broker.listeners if one.name == via.name), None):
+            found[number] = replace(broker, host=same.host, port=same.port)
+        elif not broker.listeners and via.position == 0:
+            found[number] = broker
+    return found
+
+
+def _separate_host(config: NodeConfig, listener: ListenerConfig) -> str:
     """The host of a Kafka listener that may not be reachable at the Raft host. With TLS only a name: certificates seldom list IP addresses."""
-    host = config.kafka_host
+    host = listener.host
     if not config.cluster_enabled or is_wildcard(host) or host in (config.raft_host, host_of(config.advertised_raft_address)):
         return ""
-    return "" if config.kafka_tls is not None and ip_of(host) is not None else host
+    return "" if listener.tls is not None and ip_of(host) is not None else host
 
 
 class ClientHosts:

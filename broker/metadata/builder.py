@@ -53,6 +53,7 @@ def broker_record(broker: BrokerImage) -> r.BrokerRegistered:
         broker.generation,
         broker.feature_level,
         broker.started_ms,
+        broker.listeners,
     )
 
 
@@ -127,6 +128,7 @@ class ImageBuilder:
             record.generation,
             record.feature_level,
             record.started_ms,
+            record.listeners,
         )
         generations = self._writable("generations")
         generations[record.node_id] = max(record.generation, generations.get(record.node_id, 0))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from broker.metadata.records import PartitionMove
+from broker.metadata.records import AdvertisedListener, PartitionMove
 from broker.security.acls import Acls
 from broker.security.credentials import Credential
 from broker.security.quotas import Quotas
@@ -31,6 +31,7 @@ class BrokerImage:
     generation: int = 0  # upper half of its replica ids
     feature_level: int = 0  # records up to this level are known to its version
     started_ms: int = 0  # wall-clock time; distinguishes two starts with the same incarnation. 0: unknown
+    listeners: tuple[AdvertisedListener, ...] = ()  # the named ones; `host` and `port` are those of the first
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,15 @@ class ClusterCreated(RecordBase, frozen=True, omit_defaults=True):
     cluster_id: str
 
 
+class AdvertisedListener(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`host` "": the default. `own_users`: it admits users that the cluster does not store, by certificate or by `sasl.jaas.config`."""
+
+    name: str
+    host: str
+    port: int
+    own_users: bool = False
+
+
 class BrokerRegistered(RecordBase, frozen=True, omit_defaults=True):
     """Replaces all earlier data of the broker."""
 
@@ -45,6 +54,7 @@ class BrokerRegistered(RecordBase, frozen=True, omit_defaults=True):
     generation: int = 0
     feature_level: int = 0
     started_ms: int = 0
+    listeners: tuple[AdvertisedListener, ...] = ()
 
 
 class BrokerUnregistered(RecordBase, frozen=True, omit_defaults=True):

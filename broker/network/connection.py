@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from broker.config import PLAIN_LISTENER, ListenerConfig
 from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
@@ -49,9 +50,6 @@ class Listener(Protocol):
     dispatch: Callable[[Connection, Buffer], None]
     call_soon: Callable[[Callable[[], None]], Any]
     receive_view: memoryview  # shared; holds data only during one `buffer_updated` call
-
-    @property
-    def encrypted(self) -> bool: ...
 
     @property
     def share_bytes(self) -> int:
@@ -111,10 +109,12 @@ class Connection(asyncio.BufferedProtocol):
         "slots",
         "steady",
         "turn_ns",
+        "via",
         "waiting_bytes",
     )
 
-    def __init__(self, listener: Listener) -> None:
+    def __init__(self, listener: Listener, via: ListenerConfig = PLAIN_LISTENER) -> None:
+        self.via = via
         self._listener = listener
         self.dispatch: Callable[[Connection, Buffer], None] = listener.dispatch
         self.session: Session | None = None
@@ -186,6 +186,11 @@ class Connection(asyncio.BufferedProtocol):
     def reading(self) -> bool:
         return self._reading
 
+    def certificate(self) -> bytes | None:
+        """The client's verified certificate, in DER format."""
+        tls = self._transport.get_extra_info("ssl_object") if self._transport is not None else None
+        return tls.getpeercert(True) if tls is not None else None
+
     def waits_for_client(self) -> tuple[int, int, int, int]:
         """Bytes held for unread responses and for an incomplete request; bytes that the client has sent and read so far."""
         transport = self._transport
@@ -252,10 +257,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def grow_frame(self, frame: PartialFrame) -> None:
         """Accept more data of a frame. Reading pauses until there is room in the memory budget, and until the connection's turn."""
-        if not frame.has_room(self._listener.budget, self._listener.encrypted):
+        if not frame.has_room(self._listener.budget, self.via.tls is not None):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
-        if frame.is_huge() or not self._listener.encrypted:  # TLS drops what it has buffered if the client closes during a pause
+        if frame.is_huge() or self.via.tls is None:  # TLS drops what it has buffered if the client closes during a pause
             if self.steady.turns.full:
                 self._end_turn(self.steady)
                 return
@@ -453,7 +458,7 @@ class Connection(asyncio.BufferedProtocol):
                 budget.crossed()
         frame = self._reader.frame
         if frame is not None:
-            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget, listener.encrypted)
+            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget, self.via.tls is not None)
         else:
             stop = listener.budget.short and held - self.waiting_bytes - len(self._reader.head) > listener.share_bytes
         if stop:

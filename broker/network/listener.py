@@ -8,9 +8,10 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from broker.config import TlsConfig
+from broker.config import PLAIN_LISTENER, ListenerConfig, TlsConfig
 from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
@@ -44,7 +45,7 @@ class ListenError(AddressError):
 
 
 class KafkaListener:
-    """Accepts client connections on one address.
+    """Accepts client connections on all ports of a node, which share its limits.
 
     Use: `await start(host, port)`, later `await stop(grace_ms)`. After `start`, `port` is the bound port, also for port 0.
     Invariant: `receive_view` holds data only during one `buffer_updated` call, so all connections can share it.
@@ -52,13 +53,14 @@ class KafkaListener:
 
     __slots__ = (
         "_by_host",
+        "_certificates",
         "_clock",
         "_connections",
+        "_handshakes",
         "_memory_limiter",
         "_receive_buffer",
         "_servers",
         "_sweeping",
-        "_tls",
         "_warnings",
         "_warnings_dropped",
         "administrative_turns",
@@ -110,36 +112,31 @@ class KafkaListener:
         self.memory = self.budget.account("clients")
         self._memory_limiter = MemoryLimiter(self.budget, self._connections, clock)
         self._servers: list[asyncio.AbstractServer] = []
-        self._tls: tuple[Certificates, Handshakes] | None = None
+        self._certificates: dict[TlsConfig, Certificates] = {}
+        self._handshakes = Handshakes(self.limits.descriptors, self._refused)
         self._sweeping = False
         self._warnings = 0
         self._warnings_dropped = 0
         self.pressure.subscribe(self._pressure_changed)
         self.budget.subscribe(self._memory_changed)
 
-    def encrypt(self, config: TlsConfig) -> None:
-        """Accept only TLS; before `start`. Raises TlsError."""
-        certificates = Certificates(config)
-        self._tls = certificates, Handshakes(certificates.context, self.limits.descriptors, self._refused)
-
-    @property
-    def encrypted(self) -> bool:
-        return self._tls is not None
-
-    async def start(self, host: str, port: int, reuse_port: bool = False) -> None:
-        """Listen on `host` ("" = all addresses) and `port`. Raises ListenError.
+    async def start(self, host: str, port: int, reuse_port: bool = False, via: ListenerConfig = PLAIN_LISTENER) -> None:
+        """Listen on `host` ("" = all addresses) and `port`, with the security of `via`. Raises ListenError or TlsError.
 
         May be called again for a further port; `port` is the first one. `reuse_port`: other processes listen on the same port.
         """
         loop = asyncio.get_running_loop()
         self.call_soon = loop.call_soon
+        if via.tls is not None and via.tls not in self._certificates:
+            self._certificates[via.tls] = Certificates(via.tls)
+        create = partial(self._new_connection, via)
         # The loop accepts the whole backlog before any connection can be refused, so it must fit into the reserved descriptors.
         backlog = min(BACKLOG, max(self.limits.descriptors // 8, 16))
         try:
             if ":" in host and is_wildcard(host):
-                server = await loop.create_server(self._new_connection, sock=_dual_stack(port, reuse_port), backlog=backlog)
+                server = await loop.create_server(create, sock=_dual_stack(port, reuse_port), backlog=backlog)
             else:
-                server = await loop.create_server(self._new_connection, host or None, port, backlog=backlog, reuse_port=reuse_port or None)
+                server = await loop.create_server(create, host or None, port, backlog=backlog, reuse_port=reuse_port or None)
         except OSError as error:
             raise ListenError(_explain(error, host, port)) from error
         bound = server.sockets[0].getsockname()[1]
@@ -148,7 +145,7 @@ class KafkaListener:
             self._sweeping = True
             self._clock.call_later(SWEEP_MS, self._sweep)
         self._servers.append(server)
-        log.info("Kafka listener on %s%s", join_address(host or "*", bound), " with TLS" if self.encrypted else "")
+        log.info("Kafka listener on %s%s%s", join_address(host or "*", bound), " with TLS" if via.tls else "", via.name and f" ({via.name})")
 
     async def stop(self, grace_ms: int = 5_000) -> None:
         """Stop accepting and reading, wait up to `grace_ms` for the responses in flight, then close."""
@@ -156,8 +153,7 @@ class KafkaListener:
         servers, self._servers = self._servers, []
         for server in servers:
             server.close()
-        if self._tls is not None:
-            self._tls[1].stop()
+        self._handshakes.stop()
         for connection in list(self._connections):
             connection.stop_reading()
         deadline_ms = self._clock.now_ms() + grace_ms
@@ -235,15 +231,17 @@ class KafkaListener:
             log.warning("%d more warnings about connections were suppressed", self._warnings_dropped)
         self._warnings = self._warnings_dropped = 0
 
-    def _new_connection(self) -> asyncio.BaseProtocol:
-        return Greeting(self._tls[1], lambda: Connection(self)) if self._tls is not None else Connection(self)
+    def _new_connection(self, via: ListenerConfig) -> asyncio.BaseProtocol:
+        if via.tls is None:
+            return Connection(self, via)
+        return Greeting(self._handshakes, self._certificates[via.tls].context, lambda: Connection(self, via))
 
     def _sweep(self) -> None:
         if self._sweeping:
             self._clock.call_later(SWEEP_MS, self._sweep)  # first, so that an error does not end the sweeps
             self.sweep()
-            if self._tls is not None:
-                self._tls[0].refresh()
+            for certificates in self._certificates.values():
+                certificates.refresh()
 
     def _memory_changed(self, short: bool) -> None:
         self.receive_view = self._receive_buffer[:SHORT_RECEIVE_BYTES] if short else self._receive_buffer

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
+from broker.config import ListenerConfig
 from broker.network.stats import ApiStats
 from broker.network.turns import Share
 from broker.protocol.message import Message
@@ -41,6 +42,8 @@ class ClientConnection(Protocol):
     peer: str
     local_host: str
     local_port: int
+    via: ListenerConfig
+    """The listener that it came through."""
     received_ns: int
     """When the request that is being handled was received, 0 if it did not have to wait."""
     steady: Share

@@ -17,6 +17,7 @@ from typing import Any
 
 from broker.config import TlsConfig
 from broker.errors import TlsError
+from broker.io.key_stores import load_key, load_trust
 from broker.io.pem import find_mistake
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
@@ -35,11 +36,16 @@ _HANDSHAKE, _WAIT_S = 22, 0.1
 
 
 def _load(context: ssl.SSLContext, config: TlsConfig) -> None:
+    if config.stores is not None:
+        load_key(context, config, config.stores)
+        return
     context.load_cert_chain(config.cert_file, config.key_file or None, password=lambda: b"")  # without it, Python would ask on the terminal
 
 
 def _explain(config: TlsConfig, error: Exception) -> TlsError:
     files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
+    if config.stores is not None:
+        return TlsError(f"TLS with {files or 'ssl.keystore.key'}: {error}. Check ssl.keystore.*, ssl.key.password and ssl.truststore.*")
     why = find_mistake(config) or (error.strerror if isinstance(error, OSError) else "") or str(error)
     return TlsError(f"TLS with {files}: {why}. The files must be readable, in PEM format, and the key without a password")
 
@@ -53,7 +59,15 @@ class Certificates:
         self._seen = self._versions()
         try:
             _load(self.context, config)
-            if config.ca_file:
+            if "TLSv1.2" not in config.versions:
+                self.context.minimum_version = ssl.TLSVersion.TLSv1_3
+            if "TLSv1.3" not in config.versions:
+                self.context.maximum_version = ssl.TLSVersion.TLSv1_2
+            if config.ciphers:
+                self.context.set_ciphers(config.ciphers)
+            if config.stores is not None and config.checks_clients:
+                load_trust(self.context, config, config.stores)
+            elif config.ca_file:
                 self.context.load_verify_locations(config.ca_file)
                 self.context.verify_mode = ssl.CERT_REQUIRED
         except (OSError, ValueError) as error:
@@ -88,14 +102,13 @@ class Certificates:
 class Handshakes:
     """Those in progress. `refuse(reason)` logs and counts a refused connection, `descriptors`: see `ConnectionLimits`."""
 
-    def __init__(self, context: ssl.SSLContext, descriptors: int, refuse: Callable[[str], None]) -> None:
-        self._context = context
+    def __init__(self, descriptors: int, refuse: Callable[[str], None]) -> None:
         self._descriptors = descriptors
         self._refuse = refuse
         self._next = asyncio.Lock()
         self._tasks: dict[asyncio.Task[None], None] = {}  # oldest first
 
-    def begin(self, transport: asyncio.Transport, create: Callable[[], Connection]) -> None:
+    def begin(self, transport: asyncio.Transport, context: ssl.SSLContext, create: Callable[[], Connection]) -> None:
         """Take the socket of a new connection, from which nothing has been read yet."""
         peer = transport.get_extra_info("peername")
         name = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "?"
@@ -110,7 +123,7 @@ class Handshakes:
             oldest.cancel()
         connection = socket.socket(fileno=os.dup(descriptor))
         transport.abort()  # closes its own descriptor only
-        task = asyncio.get_running_loop().create_task(self._run(connection, create, name))
+        task = asyncio.get_running_loop().create_task(self._run(connection, context, create, name))
         self._tasks[task] = None
         task.add_done_callback(partial(self._end, connection, name))
 
@@ -121,7 +134,7 @@ class Handshakes:
             self._refuse(f"connection from {peer} closed: the TLS handshake was not finished when others needed its place, or the node stopped")
             connection.close()
 
-    async def _run(self, connection: socket.socket, create: Callable[[], Connection], peer: str) -> None:
+    async def _run(self, connection: socket.socket, context: ssl.SSLContext, create: Callable[[], Connection], peer: str) -> None:
         """The new `Connection` hears of its transport when the handshake is done.
 
         The answer to a client's first message takes some milliseconds. So handshakes begin one after the other, in different turns of the event loop,
@@ -134,7 +147,7 @@ class Handshakes:
                 name = server_name(await _first_message(connection))
                 async with self._next:
                     await asyncio.sleep(PACE_S)
-            await asyncio.get_running_loop().connect_accepted_socket(partial(_named, create, name), connection, ssl=self._context, **limits)
+            await asyncio.get_running_loop().connect_accepted_socket(partial(_named, create, name), connection, ssl=context, **limits)
         except OSError as error:  # ssl.SSLError and time-outs are OSErrors, too
             self._refuse(
                 f"connection from {peer} closed: the TLS handshake failed: {getattr(error, 'reason', None) or error or type(error).__name__}"
@@ -178,9 +191,10 @@ async def _first_message(connection: socket.socket) -> bytes:
 class Greeting(asyncio.Protocol):
     """A new connection before its handshake."""
 
-    def __init__(self, handshakes: Handshakes, create: Callable[[], Connection]) -> None:
+    def __init__(self, handshakes: Handshakes, context: ssl.SSLContext, create: Callable[[], Connection]) -> None:
         self._handshakes = handshakes
+        self._context = context
         self._create = create
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._handshakes.begin(transport, self._create)  # type: ignore[arg-type]
+        self._handshakes.begin(transport, self._context, self._create)  # type: ignore[arg-type]

@@ -11,7 +11,7 @@ import msgspec
 
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.addresses import AddressBook
-from broker.metadata.advertised import own_address
+from broker.metadata.advertised import own_address, own_listeners
 from broker.metadata.image import MetadataImage
 from broker.metadata.joining.bootstrap import Member as MetaMember
 from broker.metadata.joining.identity import Identity, as_member, as_retired
@@ -293,4 +293,5 @@ class Joining:
             cluster_id=identity.cluster_id if identity is not None else "",
             feature_level=FEATURE_LEVEL,
             started_ms=self._started_ms,
+            listeners=own_listeners(config),
         )

@@ -93,8 +93,6 @@ class ClientSide:
         )
         connections = number(settings, "max.connections", CONNECTIONS_MAX)
         self.listener = KafkaListener(self.dispatcher, base.clock, base.stats, base.pressure, limits, connections, base.memory)
-        if config.kafka_tls is not None:
-            self.listener.encrypt(config.kafka_tls)
         self.listener.administrative_turns.give_way = member.driver.is_writing
         self.dispatcher.warn = self.listener.warn
         self._authorizer.warn = self.listener.warn
@@ -102,7 +100,7 @@ class ClientSide:
         self._throttling = services.throttling
         self._throttling.update()
         self.listener.admit = self._throttling.addresses.admit
-        self._authentication.attach(self.listener)
+        self._authentication.attach(self.listener, config.open_listeners)
         self._base = base
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
@@ -170,9 +168,10 @@ class Node:
         self._clients = ClientSide(base, member)
         if self._on_listen is not None:
             self._on_listen(self._clients.dispatcher, self._clients.listener, base.store)
-        await self._clients.listener.start(base.config.kafka_host, base.config.kafka_port)
-        if base.config.shared_port:
-            await self._clients.listener.start(base.config.kafka_host, base.config.shared_port, reuse_port=True)
+        for via in base.config.open_listeners:
+            await self._clients.listener.start(via.host, via.port, via=via)
+            if via.shared_port:
+                await self._clients.listener.start(via.host, via.shared_port, reuse_port=True, via=via)
         progress.stage, progress.reasons = "ready", ()
         base.watchdog.start(asyncio.get_running_loop())
         joining.know_peers(member, base.image())

@@ -1,6 +1,6 @@
 """Logins of clients (SASL). Decides what a connection may send, checks passwords, ends sessions.
 
-If `sasl.enabled.mechanisms` is set, every client must log in. Otherwise it may, so that clients can be prepared before it is set. A connection that
+If its listener requires it, a client must log in. Otherwise it may, so that clients can be prepared before it is required. A connection that
 must log in has a `dispatch` of its own, which the login replaces by the ordinary one. So nothing is checked per request.
 
 PLAIN needs an expensive hash for each login. One thread of low priority computes it, for one connection after the other.
@@ -15,8 +15,9 @@ import struct
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from secrets import token_urlsafe
+from secrets import compare_digest, token_urlsafe
 
+from broker.config import PLAIN_LISTENER, ListenerConfig
 from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage
 from broker.network.connection import Connection
@@ -27,9 +28,11 @@ from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRespons
 from broker.protocol._generated.sasl_handshake import SaslHandshakeResponse
 from broker.protocol.api_keys import APIS, ApiKey
 from broker.security.credentials import MECHANISMS, PLAIN, find_for_plain, is_password
+from broker.security.principals import subject_of, user_of
 from broker.security.scram import LoginError, ScramExchange, parse_plain
 from broker.security.session import Session
 from broker.serving.broker import Broker
+from broker.settings.live import required_mechanisms
 from wal import system
 from wal.entry import Buffer
 
@@ -51,7 +54,7 @@ _WRONG = "Authentication failed: Invalid username or password"
 class Authentication:
     """One per node. `attach` connects it with the listener. Loop thread only."""
 
-    __slots__ = ("_broker", "_dispatch", "_listener", "_pool", "_required", "_stats", "_waiting", "warn")
+    __slots__ = ("_broker", "_dispatch", "_listener", "_listeners", "_pool", "_required", "_stats", "_waiting", "warn")
 
     def __init__(self, broker: Broker, dispatcher: Dispatcher) -> None:
         self._broker = broker
@@ -60,14 +63,12 @@ class Authentication:
         self._listener: KafkaListener | None = None
         self._pool: ThreadPoolExecutor | None = None
         self._waiting = 0
-        self._required = False
+        self._listeners: tuple[ListenerConfig, ...] = ()
+        self._required: set[str] = set()  # names of the listeners that require a login
         self.warn: Callable[[str], None] = log.warning
 
-    @property
-    def mechanisms(self) -> tuple[str, ...]:
-        """Those with which clients must log in; () = they need not."""
-        enabled = self._broker.settings.get("sasl.enabled.mechanisms")
-        return tuple(name for name in MECHANISMS if name in enabled) if isinstance(enabled, tuple) else ()
+    def _mechanisms(self, via: ListenerConfig) -> tuple[str, ...]:
+        return required_mechanisms(via, self._broker.settings, self._broker.image.broker_configs, self._broker.node_id)
 
     def _number(self, name: str) -> int:
         value = self._broker.settings.get(name)
@@ -75,13 +76,13 @@ class Authentication:
 
     # Connections
 
-    def attach(self, listener: KafkaListener) -> None:
+    def attach(self, listener: KafkaListener, listeners: tuple[ListenerConfig, ...] = (PLAIN_LISTENER,)) -> None:
         """Guard all connections of `listener`."""
-        self._listener = listener
+        self._listener, self._listeners = listener, listeners
         self.warn = listener.warn
         listener.opened = self._opened
         self.changed(self._broker.image, self._broker.image)
-        if self._number("connections.max.reauth.ms"):
+        if self._number("connections.max.reauth.ms") or any(one.lifetimes_ms for one in listeners):
             self._broker.clock.call_later(SWEEP_MS, self._end_sessions)
 
     def stop(self) -> None:
@@ -93,31 +94,51 @@ class Authentication:
         """Settings or users may have changed: applies this to the open connections."""
         if self._listener is None:
             return
-        mechanisms = self.mechanisms
-        if bool(mechanisms) != self._required:
-            self._required = bool(mechanisms)
-            if mechanisms:
-                log.info("clients must log in, with %s", ", ".join(mechanisms))
-            else:
-                log.warning("clients no longer need to log in")
-            if PLAIN in mechanisms and not self._listener.encrypted:
-                log.warning("PLAIN sends passwords in clear text, and the Kafka port has no TLS; use SCRAM-SHA-512, or set kafka_tls.cert_file")
-            for connection in list(self._listener.connections):
-                if connection.session is None or not connection.session.user:
-                    self._opened(connection)
-                    if self._required and any(request.route.key == ApiKey.FETCH for request in connection.slots):
-                        connection.close()  # it would still get the next records
+        for via in self._listeners:
+            mechanisms = self._mechanisms(via)
+            if bool(mechanisms) != (via.name in self._required):
+                self._required ^= {via.name}
+                self._switch(via, mechanisms, [one for one in self._listener.connections if one.via.name == via.name])
         if old.users is not new.users:
             for connection in list(self._listener.connections):
-                if connection.session is not None and connection.session.user and connection.session.user not in new.users:
+                session = connection.session
+                if session is not None and session.source == "cluster" and session.user and session.user not in new.users:
                     connection.close()
 
+    def _switch(self, via: ListenerConfig, mechanisms: tuple[str, ...], connections: list[Connection]) -> None:
+        """Logins have become required or optional on a listener."""
+        clients = f"clients of {via.name}" if via.name else "clients"
+        if mechanisms:
+            log.info("%s must log in, with %s", clients, ", ".join(mechanisms))
+        else:
+            log.warning("%s no longer need to log in", clients)
+        if PLAIN in mechanisms and via.tls is None:
+            where, remedy = (f"listener {via.name}", "SASL_SSL") if via.name else ("the Kafka port", "set kafka_tls.cert_file")
+            log.warning("PLAIN sends passwords in clear text, and %s has no TLS; use SCRAM-SHA-512, or %s", where, remedy)
+        for connection in connections:
+            if via.principal_rules:
+                connection.close()  # its user now comes from elsewhere
+            elif connection.session is None or not connection.session.user:
+                self._opened(connection)
+                if mechanisms and any(request.route.key == ApiKey.FETCH for request in connection.slots):
+                    connection.close()  # it would still get the next records
+
     def _opened(self, connection: Connection) -> None:
-        if self._required:
+        via = connection.via
+        if via.mechanisms or via.name in self._required:
             connection.dispatch = self._before_login
             connection.frame_limit_bytes = min(connection.frame_limit_bytes, FRAME_BYTES_MAX)
-        else:
-            self._let_in(connection)
+            return
+        if via.principal_rules and (certificate := connection.certificate()):
+            session = connection.session = Session()
+            try:
+                session.user, session.source = user_of(subject_of(certificate), via.principal_rules), "certificate"
+            except ValueError as error:
+                self._stats.logins_failed += 1
+                self.warn(f"connection from {connection.peer} closed: {error}")
+                connection.close()
+                return
+        self._let_in(connection)
 
     def _let_in(self, connection: ClientConnection) -> None:
         connection.dispatch = self._dispatch
@@ -159,9 +180,9 @@ class Authentication:
         """SaslHandshake: the client names its mechanism."""
         connection = request.connection
         session = connection.session
-        if session is not None and session.user and not self._number("connections.max.reauth.ms"):
+        if session is not None and session.user and not session.end_ms:
             return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
-        offered = self.mechanisms or MECHANISMS
+        offered = self._mechanisms(connection.via) or MECHANISMS
         if mechanism not in offered:
             self.warn(f"connection from {connection.peer} closed: SASL mechanism {mechanism[:40]!r} is not enabled; enabled are {', '.join(offered)}")
             request.close_after = True
@@ -209,7 +230,8 @@ class Authentication:
     def _succeeded(self, connection: ClientConnection, session: Session, user: str) -> int:
         """Let the client in; returns the lifetime of its session in ms, 0 = unlimited."""
         self._stats.logins += 1
-        lifetime_ms = self._number("connections.max.reauth.ms")
+        lifetime_ms = connection.via.lifetimes_ms.get(session.mechanism, self._number("connections.max.reauth.ms"))
+        session.source = "listener" if session.mechanism == PLAIN and connection.via.plain_users is not None else "cluster"
         session.user, session.mechanism, session.exchange = user, "", None
         session.end_ms = self._broker.clock.now_ms() + lifetime_ms if lifetime_ms else 0
         self._let_in(connection)
@@ -230,6 +252,11 @@ class Authentication:
 
     async def _check_plain(self, request: Request, user: str, password: str) -> str:
         """Return `user` if the password is right. Takes as long for an unknown user."""
+        own = request.connection.via.plain_users
+        if own is not None:
+            if not compare_digest(own.get(user, "").encode(errors="surrogatepass"), password.encode()) or user not in own:
+                raise LoginError(f"wrong password of {user!r}" if user in own else "unknown user", _WRONG)
+            return user
         if self._pool is None:
             self._pool = ThreadPoolExecutor(1, "logins", _lower_priority)
         known = mechanism, credential, exists = find_for_plain(self._broker.image.users, user)

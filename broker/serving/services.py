@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from broker.errors import ErrorCode
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
-from broker.metadata.advertised import ClientHosts
+from broker.metadata.advertised import ClientHosts, seen_through
 from broker.metadata.image import BrokerImage, TopicImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
@@ -63,7 +65,7 @@ class Services:
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.reading = budget.account("fetches")
         self.open_fetches = budget.account("open fetches")
-        self._hosts = ClientHosts({}, -1)
+        self._hosts: dict[str, tuple[Mapping[int, BrokerImage], ClientHosts]] = {}  # by listener, with the brokers that they were made of
 
     def topic(self, key: TopicKey) -> TopicImage | None:
         """Find a topic by name or id. `__meta` is not visible to clients."""
@@ -109,15 +111,23 @@ class Services:
         leader_id, leader_epoch = self.broker.leaders.leader_of(group)
         return LeaderHint(leader_id, leader_epoch) if leader_id >= 0 else None
 
+    def _hosts_for(self, request: Request) -> ClientHosts:
+        via, brokers = request.connection.via, self.broker.image.brokers
+        if via.name not in self._hosts or self._hosts[via.name][0] is not brokers:
+            self._hosts[via.name] = brokers, ClientHosts(seen_through(via, brokers), self.broker.node_id)
+        return self._hosts[via.name][1]
+
+    def brokers(self, request: Request) -> Mapping[int, BrokerImage]:
+        """Those that have the listener through which `request` came."""
+        return self._hosts_for(request).brokers
+
     def address(self, broker: BrokerImage, request: Request) -> tuple[str, int]:
-        """Host and port of `broker` for the client of `request`."""
-        connection, brokers = request.connection, self.broker.image.brokers
-        if self._hosts.brokers is not brokers:
-            self._hosts = ClientHosts(brokers, self.broker.node_id)
-        return self._hosts.of(broker, canonical_host(connection.local_host)), broker.port or connection.local_port
+        """Host and port of one of `brokers` for the client of `request`."""
+        connection = request.connection
+        return self._hosts_for(request).of(broker, canonical_host(connection.local_host)), broker.port or connection.local_port
 
     def endpoints(self, leaders: set[int], request: Request) -> list[Endpoint]:
         """Addresses of those brokers in `leaders` that are registered."""
-        brokers = self.broker.image.brokers
+        brokers = self.brokers(request)
         known = [brokers[node_id] for node_id in sorted(leaders) if node_id in brokers]
         return [Endpoint(one.node_id, *self.address(one, request), one.rack) for one in known]

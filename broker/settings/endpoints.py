@@ -10,6 +10,7 @@ from raft.address import join_address
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 PROTOCOL_MAP = "listener.security.protocol.map"
+_FAMILIES = r"(?:ssl|principal|(?:(?:plain|scram.sha.\d+|gssapi|oauthbearer)\.)?(?:sasl|connections))\."
 _ENDPOINT = re.compile(r"(?P<name>[\w-]{1,100})://(?:\[(?P<ipv6>[\w:.%-]+)\]|(?P<host>[\w:.%-]{0,255})):(?P<port>[0-9]{1,5})", re.ASCII)
 
 
@@ -66,5 +67,5 @@ def settings_of(given: Mapping[str, str], name: str) -> dict[str, str]:
 
     Environment variables cannot tell "_" and "-" from ".", so each of them matches all three.
     """
-    prefix = re.compile(rf"listener\.name\.{re.sub('[_-]', '[._-]', name)}\.(?=(?:ssl|sasl|principal|connections|[\w.-]+\.sasl)\.)", re.IGNORECASE)
+    prefix = re.compile(rf"listener\.name\.{re.sub('[_-]', '[._-]', name)}\.(?={_FAMILIES})", re.IGNORECASE)
     return {**given, **{setting[match.end() :]: text for setting, text in given.items() if (match := prefix.match(setting))}}

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from broker.config import NodeConfig
+from broker.config import ListenerConfig, NodeConfig
+from broker.security.credentials import MECHANISMS
 from broker.settings import StaticSettings, broker_settings
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
@@ -16,6 +17,7 @@ from broker.settings.kept import stored_value
 from raft.address import join_address
 
 ALL_BROKERS = -1
+_LOGINS = "sasl.enabled.mechanisms"
 
 
 def static_settings(config: NodeConfig) -> StaticSettings:
@@ -25,15 +27,32 @@ def static_settings(config: NodeConfig) -> StaticSettings:
         settings.configure(name, config.node_id)
     for name in ("log.dir", "log.dirs"):
         settings.configure(name, str(config.data_dir))
-    protocol = security_protocol(config, settings)
-    settings.configure("listeners", (f"{protocol}://{join_address(config.kafka_host, config.kafka_port)}",))
-    settings.configure("advertised.listeners", (f"{protocol}://{join_address(config.advertised_host, config.advertised_port or config.kafka_port)}",))
+    named = {one.name or security_protocol(one, required_mechanisms(one, settings, {}, config.node_id)): one for one in config.open_listeners}
+    settings.configure("listeners", tuple(f"{name}://{join_address(one.host, one.port)}" for name, one in named.items()))
+    advertised = (f"{name}://{join_address(one.advertised_host, one.advertised_port or one.port)}" for name, one in named.items())
+    settings.configure("advertised.listeners", tuple(advertised))
+    if not config.listeners:
+        settings["ssl.client.auth"] = "required" if config.kafka_tls is not None and config.kafka_tls.checks_clients else "none"
     return settings
 
 
-def security_protocol(config: NodeConfig, settings: Mapping[str, object]) -> str:
+def required_mechanisms(
+    listener: ListenerConfig, settings: Mapping[str, object], dynamic: Mapping[int, Mapping[str, str]], node_id: int
+) -> tuple[str, ...]:
+    """Those with which the clients of `listener` must log in; () = they need not.
+
+    Logins that the cluster requires apply to every listener. The cluster cannot switch off those of a named listener.
+    """
+    if listener.name:
+        stored = (dynamic.get(broker, {}).get(_LOGINS) for broker in (ALL_BROKERS, node_id))
+        settings = {name: value for text in stored if text is not None for name, value in _typed(_LOGINS, text).items()}
+    enabled = settings.get(_LOGINS)
+    return tuple(name for name in MECHANISMS if isinstance(enabled, tuple) and name in enabled) or listener.mechanisms
+
+
+def security_protocol(listener: ListenerConfig, mechanisms: tuple[str, ...]) -> str:
     """What a client must write as `security.protocol`."""
-    return ("SASL_" if settings.get("sasl.enabled.mechanisms") else "") + ("SSL" if config.kafka_tls is not None else "PLAINTEXT")
+    return ("SASL_" if mechanisms else "") + ("SSL" if listener.tls is not None else "PLAINTEXT")
 
 
 class LiveSettings(Mapping[str, object]):

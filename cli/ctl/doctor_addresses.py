@@ -51,7 +51,8 @@ def check_advertised(info: Json, members: Sequence[Json], access_of: Callable[[]
     yield from _meaningless_hosts(members)
     running = [one for one in members if one.get("kafka_port") and one["reachable"] and one.get("health") != "unhealthy"]
     places = {Place(one.get("advertised_host") or _default_host(info, one), one["kafka_port"], one["node_id"]) for one in running}
-    yield from _shared(places)
+    yield from _shared(places | {place for one in running for place in _listeners(info, one)})
+    yield from _missing_listeners(running)
     protocol = info.get("security_protocol", "")
     try:
         access = access_of()
@@ -64,6 +65,21 @@ def check_advertised(info: Json, members: Sequence[Json], access_of: Callable[[]
         yield Finding(CHECK, WARNING, text, f"repeat with {' and '.join(lacking)}")
     elif places:
         yield from _visit_all(places, partial(_visit, info.get("cluster_id"), access, timeout_s))
+
+
+def _listeners(info: Json, member: Json) -> Iterator[Place]:
+    """Only the first one is visited: the others are usually for other networks, and need other logins."""
+    for address in (member.get("listeners") or {}).values():
+        host, _, port = address.rpartition(":")
+        yield Place(host.strip("[]") or _default_host(info, member), int(port), member["node_id"])
+
+
+def _missing_listeners(members: Sequence[Json]) -> Iterator[Finding]:
+    names = list(dict.fromkeys(name for one in members for name in one.get("listeners") or ()))
+    for member in members:
+        if missing := [name for name in names if name not in (member.get("listeners") or names[:1])]:
+            text = f"node {member['node_id']} has no open listener {', '.join(missing)}, whose clients cannot reach the partitions that it leads"
+            yield Finding(CHECK, PROBLEM, text, "give all nodes the same names in listeners; its log says why a listener is closed")
 
 
 def _default_host(info: Json, member: Json) -> str:

@@ -102,7 +102,7 @@ class RequestFaults:
     async def _handle_copy(self, ordinary: Handler, request: Request) -> bytes:
         """Handle a copy of `request` on a connection without a client; returns the body of the response."""
         real = request.connection
-        detached = Connection(self._listener)
+        detached = Connection(self._listener, real.via)
         detached.peer, detached.local_host, detached.local_port = real.peer, real.local_host, real.local_port
         copy = Request(detached, request.route, request.api_version, request.correlation_id, request.buffer)
         copy.position, copy.client_id, copy.started_ns = request.position, request.client_id, request.started_ns

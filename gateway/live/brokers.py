@@ -22,7 +22,8 @@ MECHANISMS = (SHA_512, SHA_256, PLAIN)
 def _context(_versions: tuple[int, ...], cert_file: str, key_file: str, ca_file: str) -> ssl.SSLContext:
     """Shared by all clients, until a file changes. The node's certificate is sent if a broker asks for one."""
     context = tls_context(ca_file=ca_file)
-    context.load_cert_chain(cert_file, key_file or None, password=lambda: b"")
+    if cert_file:
+        context.load_cert_chain(cert_file, key_file or None, password=lambda: b"")
     return context
 
 

@@ -325,17 +325,22 @@ async def report_level(clock: Clock, machine: MetadataMachine, controller: Contr
     """Register again with each new leader of `__meta`, until the cluster uses the feature level of this version.
 
     A leader with an older version ignores the level. A newer one lacks it if its image comes from a snapshot of an older version.
+    Such a snapshot lacks the listeners, too. So a broker that has some also registers again whenever another one was upgraded.
     """
-    reported = machine.term
-    while machine.image.feature_level < registration.feature_level:
+
+    def older() -> set[int]:
+        return {one.node_id for one in machine.image.brokers.values() if registration.listeners and one.feature_level < registration.feature_level}
+
+    reported = machine.term, older()
+    while machine.image.feature_level < registration.feature_level or reported[1]:
         await sleep(clock, LEVEL_CHECK_MS)
-        term, known = machine.term, machine.image.brokers.get(registration.node_id)
+        state, known = (machine.term, older()), machine.image.brokers.get(registration.node_id)
         if known is None:
             return  # it was removed
-        if term != reported or known.feature_level < registration.feature_level:
+        if state != reported or known.feature_level < registration.feature_level:
             try:
                 await controller.register_broker(registration)
-                reported = term
+                reported = state
             except KafkaError:
                 pass  # no leader, or refused as an older process: `watch_registration` finds out
             except Exception:

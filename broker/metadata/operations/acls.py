@@ -63,6 +63,8 @@ def check_settings(draft: Draft, name: str, settings: Mapping[str, str], current
     if authorizer not in AUTHORIZERS:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"There is no authorizer {authorizer!r}; the only one is {AUTHORIZERS[0]}.")
     known = {f"User:{user}" for user in (*draft.image.users, ANONYMOUS)}
+    if any(one.own_users for broker in draft.image.brokers.values() for one in broker.listeners):
+        known |= {user for user in super_users(settings) if user.startswith("User:")}
     if not super_users(settings) & known:
         text = "super.users names no existing user, so nobody could manage ACLs. Create one (kraft-ctl user create NAME), and set both: "
         raise KafkaError(ErrorCode.INVALID_CONFIG, text + _ADVICE)

@@ -73,6 +73,7 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
     feature_level: int = 0
     damaged_meta: int = -1
     started_ms: int = 0
+    listeners: tuple[r.AdvertisedListener, ...] = ()
 
     def execute(self, draft: Draft) -> OperationResult:
         self._check_fields(draft.image.cluster_id)
@@ -95,8 +96,9 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
             generation,
             self.feature_level,
             self.started_ms,
+            self.listeners,
         )
-        if broker != known:
+        if broker != known or self.listeners:  # other nodes may lack them: see `report_level`
             draft.add(broker_record(broker))
         if max(generation, draft.image.replica_generations.get((META_GROUP, self.node_id), 0)) <= self.damaged_meta:
             draft.add(r.ReplicaGeneration(self.node_id, self.damaged_meta + 1, META_GROUP))
@@ -123,10 +125,11 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
             split_address(self.raft_address)
         except ValueError as error:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"the Raft address of broker {self.node_id}: {error}") from None
-        for name, text in (("host", self.host), ("rack", self.rack or ""), ("directory id", self.directory_id)):
+        listeners = [("listener", text) for one in self.listeners for text in (one.name, one.host)]
+        for name, text in (*listeners, ("host", self.host), ("rack", self.rack or ""), ("directory id", self.directory_id)):
             if len(text) > BROKER_TEXT_CHARS_MAX:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"broker {self.node_id} has a {name} of more than {BROKER_TEXT_CHARS_MAX} characters")
-        if not (0 <= self.port <= 65_535 and 0 <= self.admin_port <= 65_535):
+        if not all(0 <= port <= 65_535 for port in (self.port, self.admin_port, *(one.port for one in self.listeners))):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"broker {self.node_id} has a port outside 0…65535")
         if self.cluster_id and cluster_id and self.cluster_id != cluster_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST, foreign_cluster_text(self.node_id, self.cluster_id, cluster_id))

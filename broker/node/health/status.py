@@ -20,7 +20,7 @@ from broker.node.health.neighbours import Received
 from broker.node.health.problems import UNHEALTHY, status_of, utc
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
-from broker.settings.live import security_protocol
+from broker.settings.live import required_mechanisms, security_protocol
 from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, revision, running
 from raft.address import join_address
 from raft.core.core import Role
@@ -129,6 +129,8 @@ class NodeView:
             broker = base.image().brokers.get(number)
             if broker is not None:
                 member |= {"kafka_port": broker.port, "admin_port": broker.admin_port, "advertised_host": broker.host or None, "rack": broker.rack}
+                if broker.listeners:
+                    member["listeners"] = {one.name: join_address(one.host, one.port) for one in broker.listeners}
                 if bound.get(number, 0) not in (0, broker.port):
                     member["bound_kafka_port"] = bound[number]
             follower = followers.get(number)
@@ -185,6 +187,7 @@ class NodeView:
 
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member
+        first = config.open_listeners[0]
         usage = resource.getrusage(resource.RUSAGE_SELF)
         disk = self._health.disk
         groups = list(member.driver.groups.values()) if member is not None else []
@@ -207,9 +210,9 @@ class NodeView:
                 "raft": join_address(config.raft_host, config.raft_port) if config.cluster_enabled else None,
                 "admin": join_address(config.admin_host, config.admin_port),
             },
-            "security_protocol": security_protocol(config, base.settings),
+            "security_protocol": security_protocol(first, required_mechanisms(first, base.settings, base.image().broker_configs, base.node_id)),
             "acls": acls_are_enforced(base.image(), config.kafka),
-            "security_warnings": open_ports(config, base.settings, base.image()),
+            "security_warnings": [one.why_closed for one in config.listeners if one.closed] + open_ports(config, base.settings, base.image()),
             "paths": {"data": str(config.data_dir), "wal": str(config.storage.wal_dir), "snapshots": str(config.storage.snapshot_dir)},
             "disk": {"total_bytes": disk.total_bytes, "free_bytes": disk.free_bytes, "full": base.store.disk_full},
             "machine": _machine(),

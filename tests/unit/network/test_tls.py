@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from broker.config import TlsConfig
+from broker.config import ListenerConfig, TlsConfig
 from broker.io.clock import LoopClock
 from broker.network import tls
 from broker.network.dispatcher import Dispatcher
@@ -32,8 +32,7 @@ async def started(folder: Path) -> tuple[Path, KafkaListener]:
     authority = make_authority(folder)
     certificate, key = make_certificate(authority, "node")
     listener = KafkaListener(Dispatcher(NetworkStats()), LoopClock(asyncio.get_running_loop()), NetworkStats(), Pressure())
-    listener.encrypt(TlsConfig(str(certificate), str(key)))
-    await listener.start("127.0.0.1", 0)
+    await listener.start("127.0.0.1", 0, via=ListenerConfig(tls=TlsConfig(str(certificate), str(key))))
     return authority, listener
 
 
@@ -66,8 +65,8 @@ async def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> N
     """Each takes some milliseconds, so they are spread over many turns of the event loop."""
     _, listener = await started(tmp_path)
     turn, handled = 0, Counter[int]()
-    assert listener._tls is not None
-    listener._tls[0].context.sni_callback = lambda *_: handled.update([turn])  # called for each first message
+    (certificates,) = listener._certificates.values()
+    certificates.context.sni_callback = lambda *_: handled.update([turn])  # called for each first message
     clients = [socket.create_connection(("127.0.0.1", listener.port)) for _ in range(20)]
     message = first_message()
     for client in clients:

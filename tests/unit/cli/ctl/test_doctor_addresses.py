@@ -5,7 +5,7 @@ import ssl
 
 import pytest
 
-from broker.config import TlsConfig
+from broker.config import ListenerConfig, TlsConfig
 from broker.io.clock import LoopClock
 from broker.metadata.image import BrokerImage
 from broker.network.dispatcher import Dispatcher
@@ -66,11 +66,20 @@ async def test_nobody_answers_for_a_node_that_runs(brokers):
     assert found.level == PROBLEM and found.text.startswith("node 2") and "no broker answers" in found.text
 
 
+def test_listeners_that_are_missing_or_share_an_address():
+    listeners = {1: {"IN": ":1", "OUT": "[::1]:9", "TLS": ":8"}, 2: {"IN": ":2", "OUT": "[::1]:9"}}
+    members = [{"node_id": n, "addr": "127.0.0.1:1", "reachable": True, "kafka_port": n, "listeners": one} for n, one in listeners.items()]
+    shared, missing, _ = check_advertised({"security_protocol": "SSL"}, members, lambda: Access(None, None), 1)
+    assert shared.text == "node 2 is advertised at [::1]:9, and so is node 1"
+    assert missing.text.startswith("node 2 has no open listener TLS")
+
+
 async def test_certificates_are_verified(brokers, tmp_path):
     authority = make_authority(tmp_path)
     config = TlsConfig(*map(str, make_certificate(authority, "node")))
     for _, listener in brokers:
-        listener.encrypt(config)
+        await listener.stop(0)
+        await listener.start("127.0.0.1", 0, via=ListenerConfig(tls=config))
     assert [one.level for one in await findings(brokers, tls=ssl.create_default_context(cafile=authority))] == [OK]
     found = await findings(brokers, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     assert [(one.level, "certificate there is refused" in one.text) for one in found] == [(PROBLEM, True)] * 2

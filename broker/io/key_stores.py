@@ -1,0 +1,78 @@
+"""Loads Kafka's key stores and trust stores: PEM, in files or in settings, and PKCS #12. The content decides the format, not `ssl.keystore.type`."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import ssl
+import tempfile
+import textwrap
+from contextlib import suppress
+from pathlib import Path
+
+from broker.config import KeyStores, TlsConfig
+from wal import system
+
+_JAVA_STORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")  # JKS, JCEKS
+_BLOCK = re.compile(r"(-----BEGIN [A-Z0-9 ]+-----)([\w+/=\s]*)(-----END [A-Z0-9 ]+-----)")
+
+
+def check_not_jks(path: str) -> None:
+    """Raises ValueError with the command that converts the file. One that cannot be read is reported when it is loaded."""
+    with suppress(OSError), open(path, "rb") as file:
+        if file.read(4) in _JAVA_STORES:
+            command = shlex.join(["keytool", "-importkeystore", "-srckeystore", path, "-destkeystore", f"{path}.p12", "-deststoretype", "PKCS12"])
+            raise ValueError(f"{path} is in Java's format JKS; convert it, and name the new file: {command}")
+
+
+def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:
+    """Raises OSError or ValueError."""
+    text = stores.key_pem or "\n".join(_read(path, stores.password, trust=False) for path in (config.cert_file, config.key_file) if path)
+    for kind in ("CERTIFICATE", "PRIVATE KEY"):
+        if f"{kind}-----" not in text:
+            raise ValueError(f"the key store has no {kind.lower()}")
+    # OpenSSL reads keys only from files. On Linux, this one is on no disk.
+    with open(os.memfd_create("key"), "wb") if system.LINUX else tempfile.NamedTemporaryFile() as file:
+        file.write(_with_lines(text).encode())
+        file.flush()
+        path = f"/proc/self/fd/{file.fileno()}" if system.LINUX else file.name
+        context.load_cert_chain(path, password=lambda: stores.key_password or stores.password)
+
+
+def load_trust(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:
+    """Ask clients for a certificate. Raises OSError or ValueError."""
+    text = stores.trust_pem or _read(config.ca_file, stores.trust_password, trust=True)
+    if "CERTIFICATE-----" not in text:
+        raise ValueError("the trust store has no certificate")
+    context.load_verify_locations(cadata=_with_lines(text))
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, a trusted certificate need not be a root
+    context.verify_mode = ssl.CERT_OPTIONAL if stores.certificate_optional else ssl.CERT_REQUIRED
+
+
+def _with_lines(text: str) -> str:
+    """A properties file joins the lines of a value."""
+    text = text.encode("ascii", "ignore").decode().replace("\\n", "\n")
+    return _BLOCK.sub(lambda block: "\n".join(("", block[1], *textwrap.wrap("".join(block[2].split()), 64), block[3], "")), text)
+
+
+def _read(path: str, password: str, trust: bool) -> str:
+    """The file as PEM."""
+    check_not_jks(path)
+    data = Path(path).read_bytes()
+    if b"-----BEGIN " in data:
+        return data.decode("latin-1")
+    from cryptography.exceptions import UnsupportedAlgorithm  # slow to import
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, pkcs12
+
+    try:
+        store = pkcs12.load_pkcs12(data, password.encode() or None)
+    except (ValueError, UnsupportedAlgorithm):
+        raise ValueError(f"ssl.{'trust' if trust else 'key'}store.password is wrong, or {path} is neither PEM nor PKCS #12") from None
+    others = store.additional_certs
+    if trust and store.key is not None:  # Java does not trust the chain of a key. Those certificates have no alias, or their subject as one.
+        others = [one for one in others if one.friendly_name and b"=" not in one.friendly_name]
+    blocks = [one.certificate.public_bytes(Encoding.PEM) for one in (store.cert, *others) if one is not None]
+    if store.key is not None and not trust:
+        blocks.append(store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return b"".join(blocks).decode()

@@ -1,0 +1,31 @@
+"""Reads the users of PLAIN from `sasl.jaas.config`. Errors never quote the text, which contains passwords."""
+
+from __future__ import annotations
+
+import re
+
+PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
+_WORD = r"""(?:"(?:[^"\\\n]|\\.)*+"|'(?:[^'\\\n]|\\.)*+'|[\w.$@-]++)"""
+_COMMENT = re.compile(rf"({_WORD})|//[^\n]*|/\*[\s\S]*?\*/")
+_OPTION = re.compile(rf"\s*({_WORD})\s*=\s*({_WORD})")
+_ENTRY = re.compile(rf"\s*(?P<module>[\w.$]+)\s+(?i:required|requisite|sufficient|optional)\b(?P<options>(?:{_OPTION.pattern})*+)\s*;\s*")
+_ESCAPE = re.compile(r"\\(?:([0-3][0-7]{2}|[0-7]{1,2})|(.))")
+_CONTROLS = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
+
+
+def plain_users(text: str) -> dict[str, str]:
+    """Passwords by user, from the options `user_NAME="password"`. Raises ValueError."""
+    entry = _ENTRY.fullmatch(_COMMENT.sub(lambda match: match[1] or " ", text))
+    if entry is None or entry["module"] != PLAIN_MODULE:
+        raise ValueError(f'sasl.jaas.config of PLAIN is not valid, or has another module; write {PLAIN_MODULE} required user_NAME="PASSWORD" and ";"')
+    options = {_unquoted(name): _unquoted(value) for name, value in _OPTION.findall(entry["options"])}
+    users = {name.removeprefix("user_"): value for name, value in options.items() if name.startswith("user_")}
+    if any(re.search(r"\$\{[^}:]+:[^}]*\}", password) for password in users.values()):
+        raise ValueError("sasl.jaas.config has a placeholder of config.providers, which would become the password; write the password itself")
+    return users
+
+
+def _unquoted(word: str) -> str:
+    if word[0] not in "\"'":
+        return word
+    return _ESCAPE.sub(lambda match: chr(int(match[1], 8)) if match[1] else _CONTROLS.get(match[2], match[2]), word[1:-1])

@@ -1,0 +1,86 @@
+"""Decides whether Kafka's `listeners` act, and combines them with Chronik's own keys, which take precedence (ADR 72)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+import msgspec
+
+from broker.config import ListenerConfig, TlsConfig
+from broker.io.key_stores import check_not_jks
+from broker.settings.endpoints import parse_endpoints, protocol_of
+from broker.settings.listeners import build_listeners, is_listener_setting
+from cli.settings import Settings
+from raft.address import is_wildcard
+
+_LOGINS = "sasl.enabled.mechanisms"
+_KAFKA_VARIABLE = "environment KAFKA_"
+
+
+def acts(settings: Settings, name: str) -> bool:
+    """Whether the listeners have read Kafka's setting `name`."""
+    return bool(settings.listeners) and is_listener_setting(name)
+
+
+def short_form_tls(settings: Settings) -> TlsConfig | None:
+    cert_file = settings.text("kafka_tls.cert_file")
+    return TlsConfig(cert_file, settings.text("kafka_tls.key_file"), settings.text("kafka_tls.client_ca_file")) if cert_file else None
+
+
+def read_listeners(settings: Settings) -> None:
+    """Fill `settings.listeners`, or add to its problems. `kafka_host` and `kafka_port` become those of the first open listener."""
+    try:
+        if settings.number("shared_port"):  # the supervisor has decided
+            settings.listeners = msgspec.json.decode(settings.text("workers.listeners") or "[]", type=tuple[ListenerConfig, ...])
+        elif settings.values["kafka_setup"] and _names_listeners(settings.kafka):
+            settings.listeners = tuple(_configured(settings))
+            _check(settings)
+    except (ValueError, msgspec.DecodeError) as error:
+        if str(error) not in settings.problems:  # the controller listener is read from the same settings
+            settings.problems.append(str(error))
+
+
+def _names_listeners(given: Mapping[str, str]) -> bool:
+    return bool(given.get("listeners") or given.get("advertised.listeners")) or protocol_of(given, "PLAINTEXT") != "PLAINTEXT"
+
+
+def _configured(settings: Settings) -> Iterator[ListenerConfig]:
+    given = settings.kafka | settings.only_in_kafka
+    if not given.get("listeners"):
+        given["listeners"] = "PLAINTEXT://:9092"
+        if settings.kafka_origins.get("advertised.listeners", "").startswith(_KAFKA_VARIABLE):  # as Kafka's images do
+            given["listeners"] = ",".join(f"{one.name}://:{one.port}" for one in parse_endpoints(given, "advertised.listeners").values())
+    host, advertised_host = settings.text("kafka_host"), settings.text("advertised_host")
+    for built in build_listeners(given, short_form_tls(settings), settings.warnings.append):
+        one = replace(built, host=built.host if is_wildcard(host) else host, advertised_host=built.advertised_host or advertised_host)
+        if one.position == 0:
+            one = replace(
+                one,
+                port=settings.number("kafka_port") if settings.given("kafka_port") else one.port,
+                advertised_host=advertised_host or one.advertised_host,
+                advertised_port=settings.number("advertised_port") or one.advertised_port,
+            )
+        try:
+            for path in (one.tls.cert_file, one.tls.ca_file) if one.tls is not None else ():
+                check_not_jks(path)
+        except ValueError as error:
+            one = replace(one, closed=str(error))
+        yield one
+
+
+def _check(settings: Settings) -> None:
+    closed = [one.why_closed for one in settings.listeners if one.closed]
+    opened = [one for one in settings.listeners if not one.closed]
+    if not opened:
+        settings.problems += closed or ["listeners has no listener for clients, but every node is a broker; add one, such as PLAINTEXT://:9092"]
+        return
+    settings.warnings += closed
+    settings.values |= {"kafka_host": opened[0].host, "kafka_port": opened[0].port}
+    if short_form_tls(settings) and not closed and not any(one.tls for one in opened):
+        settings.problems.append("kafka_tls.cert_file is set, but no listener has the protocol SSL or SASL_SSL; change listeners, or remove it")
+    if settings.kafka.get(_LOGINS) and (names := [one.name for one in opened if not one.mechanisms and not one.principal_rules]):
+        from_kafka = _LOGINS in settings.properties or settings.kafka_origins[_LOGINS].startswith(_KAFKA_VARIABLE)
+        # In Chronik's own sources, the setting has protected the short form.
+        report = settings.warnings if from_kafka or closed or any(one.mechanisms for one in opened) else settings.problems
+        report.append(f"clients of {', '.join(names)} need NO login: {_LOGINS} applies to listeners with SASL_PLAINTEXT or SASL_SSL")

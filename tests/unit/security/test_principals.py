@@ -1,0 +1,76 @@
+"""Users from certificates and from `sasl.jaas.config`."""
+
+import random
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509 import NameOID
+
+from broker.security.jaas import PLAIN_MODULE, plain_users
+from broker.security.principals import parse_rules, subject_of, user_of
+
+KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
+
+
+def certificate(*attributes):
+    name, day = x509.Name([x509.NameAttribute(*one) for one in attributes]), datetime(2020, 1, 1, tzinfo=UTC)
+    built = x509.CertificateBuilder().subject_name(name).issuer_name(x509.Name.from_rfc4514_string("CN=ca")).public_key(KEY.public_key())
+    return built.serial_number(1).not_valid_before(day).not_valid_after(day).sign(KEY, None).public_bytes(Encoding.DER)
+
+
+def test_subjects_are_written_as_java_does():
+    made = certificate((NameOID.DOMAIN_COMPONENT, "org"), (NameOID.COMMON_NAME, " é,CN=b# "), (NameOID.EMAIL_ADDRESS, "a@b"))
+    assert subject_of(made) == r"1.2.840.113549.1.9.1=#1603614062,CN=\ é\,CN\=b\#\ ,DC=org"
+
+
+def test_random_subjects_can_be_read_back_and_damage_is_a_value_error():
+    rng = random.Random(1)
+    for _ in range(300):
+        made = certificate(*((NameOID.ORGANIZATION_NAME, "".join(rng.choices('aé ,=+#"\\<;', k=rng.randint(1, 30)))) for _ in range(4)))
+        assert x509.Name.from_rfc4514_string(subject_of(made)) == x509.load_der_x509_certificate(made).subject
+        position = rng.randrange(len(made))
+        with suppress(ValueError):
+            subject_of(made[:position] + rng.randbytes(1) + made[position + 1 :])
+
+
+@pytest.mark.parametrize(
+    ("rules", "user"),
+    [
+        ("DEFAULT", "CN=Ann,OU=a/b"),
+        ("RULE:CN=(\\w+)/$1/, DEFAULT", "CN=Ann,OU=a/b"),
+        ("RULE:^CN=(.*?),OU=(.*)$/$1@$2/U,DEFAULT", "ANN@A/B"),
+        (r"RULE:x/y/ ,RULE:CN=(?<n>[^,]+),OU=a\/b/${n}\/$12$7/L", "ann/ann2$7"),
+    ],
+)
+def test_rules(rules, user):
+    assert user_of("CN=Ann,OU=a/b", rules) == user
+
+
+@pytest.mark.parametrize("rules", ["RULE:x/y/", "RULE:.*//,DEFAULT", "default", "RULE:(/x/", "RULE:[a-z&&[^b]]/x/,DEFAULT", "RULE:.*/x"])
+def test_invalid_rules_and_missing_names(rules):
+    with pytest.raises(ValueError, match="mapping"):
+        user_of("CN=Ann", rules)
+
+
+def test_random_rules_are_read_or_refused():
+    rng, read = random.Random(2), 0
+    for _ in range(2_000):
+        with suppress(ValueError):
+            read += len(parse_rules("RULE:" + "".join(rng.choices([*"///,\\()$1L*", "DEFAULT"], k=5))))
+    assert read
+
+
+def test_random_passwords_are_read_back_and_never_shown():
+    rng = random.Random(3)
+    for _ in range(500):
+        password = "hush" + "".join(rng.choices("a1 ;=\"'\\/*é", k=10))
+        written = password.replace("\\", "\\\\").replace('"', '\\"')
+        text = f'{PLAIN_MODULE} required username="x" /* user_old="x" */ user_a.b-c = "{written}"\n user_bob=word ;'
+        assert plain_users(text) == {"a.b-c": password, "bob": "word"}
+        with pytest.raises(ValueError, match="not valid") as refused:
+            plain_users(text[: rng.randrange(len(text))])
+        assert "hush" not in str(refused.value)
