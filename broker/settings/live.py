@@ -31,6 +31,11 @@ def static_settings(config: NodeConfig) -> StaticSettings:
     settings.configure("listeners", tuple(f"{name}://{join_address(one.host, one.port)}" for name, one in named.items()))
     advertised = (f"{name}://{join_address(one.advertised_host, one.advertised_port or one.port)}" for name, one in named.items())
     settings.configure("advertised.listeners", tuple(advertised))
+    for name in settings.configured:  # DescribeConfigs must claim no protection that is missing
+        if name.endswith(".policy.class.name") or (not config.listeners and name.startswith(("ssl.", "listener.", "inter.broker.listener."))):
+            settings[name] = BROKER_SETTINGS[name].default_value
+    if config.network.tls is not None or "security.inter.broker.protocol" in settings.configured:
+        settings.configure("security.inter.broker.protocol", "PLAINTEXT" if config.network.tls is None else "SSL")
     if not config.listeners:
         settings["ssl.client.auth"] = "required" if config.kafka_tls is not None and config.kafka_tls.checks_clients else "none"
     return settings

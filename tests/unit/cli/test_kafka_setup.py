@@ -112,6 +112,18 @@ def test_a_node_of_an_earlier_release_stays_as_it_is():
         load({"kafka_setup": True}, env, None)
 
 
+def test_protection_without_effect_is_not_described():
+    given = {
+        "ssl.client.auth": "required",
+        "ssl.keystore.location": "a.p12",
+        "listener.security.protocol.map": "PLAINTEXT:SSL",
+        "security.inter.broker.protocol": "SSL",
+        "create.topic.policy.class.name": "com.example.Own",
+        "super.users": "User:ann",
+    }
+    assert static_settings(node_config(load({}, {}, None, given))) == static_settings(node_config(load({}, {}, None)))
+
+
 def test_a_node_that_began_with_variables_keeps_them():
     touch("chronik-data/node.json")
     kafka_directories.mark(Path("chronik-data").absolute())
