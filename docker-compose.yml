@@ -1,13 +1,12 @@
 # Three nodes:  docker compose up --build --wait
 # Clients on this machine connect to localhost:9092,localhost:9102,localhost:9112.
+# Containers in the same network connect to node1:19092,node2:19092,node3:19092.
 # For clients on other machines, set CHRONIK_ADVERTISED_HOST to the name of this machine.
 name: chronik
 
 x-node: &node
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
   image: chronik:latest
+  pull_policy: never  # node1 builds it for all
   restart: unless-stopped
   stop_grace_period: 30s
   ulimits:
@@ -17,7 +16,8 @@ x-environment: &environment
   CHRONIK_CLUSTER_ENABLED: "true"
   CHRONIK_SEED_NODES: 1@node1:9093,2@node2:9093,3@node3:9093
   CHRONIK_DATA_DIR: /var/lib/chronik/data
-  CHRONIK_ADVERTISED_HOST: ${CHRONIK_ADVERTISED_HOST:-localhost}
+  CHRONIK_KAFKA_SETUP: "true"
+  KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,CONTAINERS:PLAINTEXT
   CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR: "3"
   CHRONIK_WAL_PROFILE: ${CHRONIK_WAL_PROFILE:-high}
   CHRONIK_LOG: ${CHRONIK_LOG:-info}
@@ -25,11 +25,15 @@ x-environment: &environment
 services:
   node1:
     <<: *node
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
     environment:
       <<: *environment
       CHRONIK_NODE_ID: "1"
       CHRONIK_ADVERTISED_NODE_ADDR: node1:9093
-      CHRONIK_KAFKA_PORT: "9092"
+      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTAINERS://:19092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://${CHRONIK_ADVERTISED_HOST:-localhost}:9092,CONTAINERS://node1:19092
       CHRONIK_ADMIN_PORT: "8080"
     ports: ["9092:9092", "8080:8080"]
     volumes: ["node1:/var/lib/chronik"]
@@ -40,7 +44,8 @@ services:
       <<: *environment
       CHRONIK_NODE_ID: "2"
       CHRONIK_ADVERTISED_NODE_ADDR: node2:9093
-      CHRONIK_KAFKA_PORT: "9102"
+      KAFKA_LISTENERS: PLAINTEXT://:9102,CONTAINERS://:19092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://${CHRONIK_ADVERTISED_HOST:-localhost}:9102,CONTAINERS://node2:19092
       CHRONIK_ADMIN_PORT: "8090"
     ports: ["9102:9102", "8090:8090"]
     volumes: ["node2:/var/lib/chronik"]
@@ -51,7 +56,8 @@ services:
       <<: *environment
       CHRONIK_NODE_ID: "3"
       CHRONIK_ADVERTISED_NODE_ADDR: node3:9093
-      CHRONIK_KAFKA_PORT: "9112"
+      KAFKA_LISTENERS: PLAINTEXT://:9112,CONTAINERS://:19092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://${CHRONIK_ADVERTISED_HOST:-localhost}:9112,CONTAINERS://node3:19092
       CHRONIK_ADMIN_PORT: "8100"
     ports: ["9112:9112", "8100:8100"]
     volumes: ["node3:/var/lib/chronik"]

@@ -69,7 +69,8 @@ class TestCompose:
         node = configured(service)
         published = sorted(tuple(map(int, port.split(":"))) for port in SERVICES[service]["ports"])
         assert published == sorted((port, port) for port in (node.kafka_port, node.admin_port))
-        assert node.advertised_host == "localhost"
+        advertised = [(one.advertised_host, one.advertised_port or one.port) for one in node.open_listeners]
+        assert advertised == [("localhost", node.kafka_port), (service, 19092)]
 
     def test_published_ports_are_distinct(self) -> None:
         published = [port.split(":")[0] for service in SERVICES.values() for port in service["ports"]]
@@ -90,7 +91,8 @@ class TestCompose:
 
     @pytest.mark.parametrize("service", SERVICES)
     def test_compose_builds_the_image_and_has_a_health_check(self, service: str) -> None:
-        build = SERVICES[service]["build"]
+        (build,) = [one["build"] for one in SERVICES.values() if "build" in one]
+        assert (SERVICES[service]["image"], SERVICES[service]["pull_policy"]) == (SERVICES["node1"]["image"], "never")
         assert (ROOT / build["context"] / build["dockerfile"]).is_file()
         check = re.search(r"^HEALTHCHECK .*", DOCKERFILE, re.MULTILINE | re.DOTALL)
         assert check is not None and "/health/ready" in check[0]
