@@ -78,6 +78,7 @@ def _plan(settings: Settings, config: NodeConfig, number: int, port: int, worker
     seeds = [str(seed) for seed in config.seeds]
     own = f"{config.node_id}@{join_address(advertised, config.raft_port)}"
     changed: dict[str, Value] = {
+        "kafka_host": config.kafka_host,
         "kafka_port": port,
         "advertised_host": config.advertised_host,
         "advertised_port": _advertised_port(config.open_listeners[0], port),

@@ -119,7 +119,9 @@ def test_a_broker_in_the_short_form_belongs_to_the_first_listener():
 
 def test_each_worker_has_every_listener(tmp_path):
     plan = workers.plans(loaded(TWO, data_dir=str(tmp_path)), 2)[1]
-    listeners = node_config(load({}, plan.environment, None)).open_listeners
+    config = node_config(load({}, plan.environment, None))
+    listeners = config.open_listeners
+    assert (config.kafka_host, config.kafka_port) == ("127.0.0.1", 9195)
     assert [(one.shared_port, one.port, one.advertised_port) for one in listeners] == [(9092, 9195, 0), (9094, 10195, 20195)]
     assert listeners[1].plain_users == {"ann": "hush"}
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from broker.config import ListenerConfig
 from broker.errors import ErrorCode
 from broker.network.request import Request
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
@@ -241,3 +242,14 @@ def test_a_fetch_that_waits_gets_no_records_once_a_login_is_required() -> None:
     world_.broker.settings = broker_settings(REQUIRED)
     world_.services.authentication.changed(world_.broker.image, world_.broker.image)
     assert (client.transport.closing, idle.transport.closing) == (True, False)
+
+
+async def test_a_user_of_a_listener_has_its_lifetime_and_outlives_those_of_the_cluster() -> None:
+    found = world()
+    own, stored = found.client(), found.client("ann")
+    own.connection.via = ListenerConfig("OUT", mechanisms=(PLAIN,), plain_users={"cat": "own"}, lifetimes_ms={PLAIN: 5_000})
+    assert (await log_in(own, Login("cat", "own", PLAIN))).session_lifetime_ms == 5_000
+    old = found.broker.image
+    found.broker.change_image(users={})
+    found.services.authentication.changed(old, found.broker.image)
+    assert (own.transport.closing, stored.transport.closing) == (False, True)
