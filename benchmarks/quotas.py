@@ -9,6 +9,7 @@ import argparse
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from statistics import linear_regression
 from tempfile import TemporaryDirectory
@@ -32,7 +33,8 @@ ONE_NODE = {"default.replication.factor": "1", "min.insync.replicas": "1", "offs
 
 def prepare(bootstrap: str, seconds: int) -> None:
     with Client(parse_servers(bootstrap)) as client:
-        quotas.change(client, ((CLIENT_ID, "limited"),), {PRODUCE: QUOTA_BYTES, FETCH: QUOTA_BYTES})
+        quotas.change(client, ((CLIENT_ID, "limited"),), {PRODUCE: QUOTA_BYTES})
+        quotas.change(client, ((CLIENT_ID, None),), {FETCH: QUOTA_BYTES})
     producer = Producer({"bootstrap.servers": bootstrap, "batch.size": BATCH_BYTES})
     for _ in range(2 * (seconds + 10) * QUOTA_BYTES // len(RECORD)):
         producer.produce("records", RECORD)
@@ -66,8 +68,9 @@ def produce(bootstrap: str, seconds: int) -> float:
     return found
 
 
-def consume(bootstrap: str, seconds: int) -> float:
-    consumer = Consumer({"bootstrap.servers": bootstrap, "client.id": "limited", "group.id": "g", "enable.auto.commit": False})
+def consume(fetch_bytes: int, bootstrap: str, seconds: int) -> float:
+    own = {"client.id": f"fetches-{fetch_bytes}", "max.partition.fetch.bytes": fetch_bytes}
+    consumer = Consumer({"bootstrap.servers": bootstrap, **own, "group.id": "g", "enable.auto.commit": False})
     consumer.assign([TopicPartition("records", 0, 0)])
     try:
         return rate(seconds, lambda: sum(not message.error() for message in consumer.consume(1000, 0.1)))
@@ -83,16 +86,18 @@ def main() -> None:
     jars.JARS = arguments.jars
     if jars.missing():
         parser.error(f"Apache Kafka cannot run: {jars.missing()}")
+    cases: dict[str, Callable[[str, int], float]] = {"producer": produce}
+    cases |= {f"consumer, fetches of {size:,} B": partial(consume, size) for size in (BATCH_BYTES, 1 << 20)}
     children = Children()
     children.guard()
     systems = (Chronik(children), Kafka(children))
-    with TemporaryDirectory() as directory, ThreadPoolExecutor(4) as pool:
+    with TemporaryDirectory() as directory, ThreadPoolExecutor(6) as pool:
         try:
             for system in systems:
                 system.nodes, system.settings = 1, ONE_NODE
                 system.start(Path(directory, system.name))
                 prepare(system.bootstrap, arguments.seconds)
-            runs = {work.__name__: [pool.submit(work, system.bootstrap, arguments.seconds) for system in systems] for work in (produce, consume)}
+            runs = {name: [pool.submit(work, system.bootstrap, arguments.seconds) for system in systems] for name, work in cases.items()}
             for name, futures in runs.items():
                 own, kafka = (future.result() for future in futures)
                 print(f"{name}, quota {QUOTA_BYTES:,} B/s: Chronik {own:,.0f}, Kafka {kafka:,.0f}, ratio {own / kafka:.3f}")

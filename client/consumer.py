@@ -27,6 +27,7 @@ class Fetcher:
 
     def __init__(self, client: Client, wait_ms: int = 500, partition_bytes: int = 1 << 20, response_bytes: int = 16 << 20) -> None:
         self._client = client
+        self.throttled = False  # the last response
         self._wait_ms, self._partition_bytes, self._response_bytes = wait_ms, partition_bytes, response_bytes
         self._leaders: dict[int, list[Place]] = {}
         self._waiting: dict[int, tuple[Connection, int]] = {}
@@ -65,6 +66,7 @@ class Fetcher:
                     self._leaders[node].append(self._leaders[node].pop(0))  # the first partitions of a request may fill the response
                     answer = connection.finish(FetchResponse, version)
                     check(answer.error_code, "fetch records")
+                    self.throttled = answer.throttle_time_ms > 0
                     found += (((topic.topic, one.partition_index), one) for topic in answer.responses for one in topic.partitions)
             for (topic, number), one in found:
                 if one.error_code != ErrorCode.OFFSET_OUT_OF_RANGE:
@@ -110,7 +112,10 @@ class Reader:
             if not left:
                 return
             before = sum(left.values())
-            for place, found in self._fetcher.fetch({(self._topic, number): offset for number, offset in left.items()}):
+            fetched = self._fetcher.fetch({(self._topic, number): offset for number, offset in left.items()})
+            if not fetched and self._fetcher.throttled:
+                continue
+            for place, found in fetched:
                 number = place[1]
                 if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                     offsets[number] = self._fetcher.nearest(place, offsets[number])

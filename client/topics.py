@@ -99,7 +99,9 @@ def delete(client: Client, names: Sequence[str]) -> None:
     request = delete_topics.DeleteTopicsRequest(topic_names=list(names), timeout_ms=client.timeout_ms)
 
     def attempt() -> None:
-        for answer in client.controller().ask(request, delete_topics.DeleteTopicsResponse, BY_NAME_VERSION).responses:
+        answers = client.controller().ask(request, delete_topics.DeleteTopicsResponse, BY_NAME_VERSION).responses
+        request.topic_names = [answer.name or "" for answer in answers if answer.error_code]  # a quota may refuse only some
+        for answer in answers:
             check(answer.error_code, f"delete topic {answer.name}", answer.error_message)
 
     client.retry(attempt, repeatable=False)
