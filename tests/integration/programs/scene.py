@@ -56,6 +56,16 @@ class Scene:
         self.arrived = threading.Event()
         self.over = threading.Event()
         self._names = itertools.count()
+        self._endings: list[threading.Event] = []
+
+    def ending(self) -> threading.Event:
+        """An event that stops a thread. `end` sets it, too: the clients of a program that has failed must not disturb the next one."""
+        self._endings.append(event := threading.Event())
+        return event
+
+    def end(self) -> None:
+        for event in (self.over, self.arrived, *self._endings):
+            event.set()
 
     @property
     def killing(self) -> bool:
@@ -122,7 +132,7 @@ class Feed(threading.Thread):
         super().__init__(name=f"feed of {topic}", daemon=True)
         self._scene, self.topic, self.partitions, self._batch, self._pause, self._at_least = scene, topic, partitions, batch, pause, at_least
         self._ahead, self._read = ahead, dict.fromkeys(range(partitions), 0)
-        self._ending = threading.Event()
+        self._ending = scene.ending()
         self.acked: dict[int, int] = dict.fromkeys(range(partitions), 0)
         self.problems: list[str] = []
         self.start()
@@ -181,7 +191,7 @@ class MemberThread(threading.Thread):
     def __init__(self, scene: Scene, reading: Reading, journal: Journal, name: str) -> None:
         super().__init__(name=name, daemon=True)
         self._scene, self._reading, self._journal = scene, reading, journal
-        self._ending = threading.Event()
+        self._ending = scene.ending()
         self.fenced = False
         self.start()
 
@@ -246,7 +256,7 @@ class Watcher(threading.Thread):
     def __init__(self, scene: Scene, group: str, topic: str, partitions: int, journal: Journal) -> None:
         super().__init__(name=f"watcher of {group}", daemon=True)
         self._scene, self._group, self._topic, self._partitions, self._journal = scene, group, topic, partitions, journal
-        self._ending = threading.Event()
+        self._ending = scene.ending()
         self.looks = 0
         self.start()
 
@@ -391,8 +401,7 @@ class Stage:
         except BaseException:  # noqa: BLE001 - reported as a problem of the scene
             scene.problems.append(f"{traceback.format_exc(limit=-4)}\n{scene.describe()}")
         finally:
-            scene.over.set()
-            scene.arrived.set()
+            scene.end()
 
     def _kill(self, shared: Kill, scenes: Sequence[Scene], topics: Iterable[str]) -> None:
         for scene in scenes:
