@@ -6,7 +6,7 @@ STAMP := $(VENV)/.installed
 # Some machines forbid Python to cache bytecode. Then each of the thousands of processes in the tests would compile the sources again.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: setup compiled cluster test test-long test-fast test-compiled test-versions upgrade check format generate sim sim-long mutants chaos moves power-cuts damage disk-full networks soak retention commits fuzz bench bench-full conformance conformance-java conformance-admin
+.PHONY: setup compiled cluster test test-slow test-long test-fast test-compiled test-versions upgrade check format generate sim sim-long mutants chaos moves power-cuts damage disk-full networks soak retention commits fuzz bench bench-full conformance conformance-java conformance-admin
 
 $(STAMP): WANTED := -e '.[dev]'
 $(STAMP)-cluster: WANTED := -e . kafka-python
@@ -26,15 +26,22 @@ compiled: $(STAMP)
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 
-# All tests, several at a time; those with real nodes last, because their clients leave threads behind. They mostly wait, each for half a core, so
-# three of them run on two cores. One that fails on a busy machine runs again alone: it must pass then, and its first failure stays in the output.
-# tests/conftest.py has the order of the files.
-PARALLEL := --dist loadfile --no-loadscope-reorder
+# Runs the tests with the given marks. Those with real nodes have processes of their own, because their clients leave threads behind. They mostly
+# wait, so three of them run on two cores.
+WITH_NODES := tests/integration tests/packaging tests/releases tests/testing
+PARALLEL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
+define run_tests
+$(PARALLEL) -n 2 -m '$(1)' $(addprefix --ignore=,$(WITH_NODES))
+$(PARALLEL) -n 3 -m '$(1)' $(WITH_NODES)
+endef
 
+# Every layer, and real clusters of three nodes.
 test: $(STAMP)
-	$(BIN)/python -m pytest -n 2 $(PARALLEL) -m 'not cluster and not long'
-	$(BIN)/python -m pytest -n 3 $(PARALLEL) -m 'cluster and not long' || \
-	{ test $$? = 1 && $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m 'cluster and not long'; }
+	$(call run_tests,not slow and not long)
+
+# What `make test` leaves out: many seeds of the simulator, most kills and restarts of real nodes, the wheel.
+test-slow: $(STAMP)
+	$(call run_tests,slow and not long)
 
 # Nodes are restarted, added, removed, killed and upgraded while clients work.
 test-long: $(STAMP)
@@ -55,7 +62,7 @@ test-versions: $(STAMP)
 # Update constraints.txt, show the differences, install the new versions and run all checks and tests.
 upgrade: $(STAMP)
 	$(BIN)/python -m tests.packaging.versions upgrade
-	$(MAKE) check test
+	$(MAKE) check test test-slow
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .
@@ -138,7 +145,7 @@ sim: $(STAMP)
 sim-long: $(STAMP)
 	$(SIM) --seeds $(or $(SEEDS),1000)
 
-# Break one rule at a time, and check that the simulator notices. Prints the table of docs/simulation.md.
+# Break one rule at a time, and check that the simulator notices.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
 

@@ -1,4 +1,4 @@
-"""Reports whether the hot modules are compiled, and skips tests that need their sources."""
+"""Marks slow tests, orders the files, builds the wheel, and skips tests that need the sources of modules that run compiled."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from broker.version import running
 pytest_plugins = ["chronik.pytest_plugin"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
-LONGEST = (
+SLOW = (
     "integration/test_chaos.py",
     "integration/test_programs.py",
     "integration/test_compaction.py",
@@ -33,8 +33,21 @@ LONGEST = (
     "integration/test_hostile_requests.py",
     "integration/test_first_moments.py",
     "integration/test_operations.py",
+    "integration/test_catching_up.py",
+    "integration/test_hostile_clients.py",
+    "integration/test_throttling.py",
+    "integration/test_growing.py",
+    "integration/test_other_systems.py",
+    "integration/test_backup.py",
+    "integration/test_benchmarks.py",
+    "integration/test_fetch_without_room.py",
+    "integration/test_health.py",
+    "testing/test_cleanup.py",
+    "simulation/test_replacing.py",
+    "simulation/test_tasks.py",
+    "simulation/test_undelete.py",
 )
-"""Files that need more than 15 seconds, all with real nodes. They run first, so that all processes of `make test` end at the same time."""
+"""Files of `make test-slow`, besides the tests that are marked `slow` or need the wheel. The longest run first, to keep all cores busy."""
 _BUILD = pytest.StashKey["subprocess.Popen[bytes]"]()
 # No test may fail because the machine is slow.
 settings.register_profile("chronik", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -43,6 +56,11 @@ settings.load_profile("chronik")
 
 def pytest_report_header() -> str:
     return f"hot modules: {running()}"
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if _file(item) in SLOW or _needs_wheel(item):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -57,10 +75,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def _turn(item: pytest.Item) -> int:
     """When the file of a test runs. The wheel is built during the tests before those that need it. Unit tests are last, because they are short."""
-    name = "/".join(item.path.parts[-2:])
-    if name in LONGEST:
-        return LONGEST.index(name)
-    return len(LONGEST) + (2 if "unit" in item.path.parts else _needs_wheel(item))
+    name = _file(item)
+    if name in SLOW:
+        return SLOW.index(name)
+    return len(SLOW) + (2 if "unit" in item.path.parts else _needs_wheel(item))
+
+
+def _file(item: pytest.Item) -> str:
+    return "/".join(item.path.parts[-2:])
 
 
 def _needs_wheel(item: pytest.Item) -> bool:

@@ -64,6 +64,7 @@ RARE = ("commit_unknown", "rebuilt", "voters_changed")
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_seeds() -> None:
     counts: Counter[str] = Counter()
     failed: list[str] = []
@@ -85,6 +86,7 @@ def test_regressions(seed: int) -> None:
     run_seed(seed, COORDINATORS)
 
 
+@pytest.mark.slow
 def test_same_seed_same_trace_in_every_process() -> None:
     program = (
         "from tests.simulation.cluster import run_seed; r = run_seed(8, 'coordinators'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
@@ -109,6 +111,7 @@ QUICK_MUTANTS = (
 
 @pytest.mark.interpreted("replaces functions of the code under test")
 @pytest.mark.parametrize("name", QUICK_MUTANTS)
+@pytest.mark.slow
 def test_mutants_are_killed(name: str) -> None:
     _, seeds, text = hunt((name, 30))
     assert seeds > 0, f"{name}: {text}"

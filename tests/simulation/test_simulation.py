@@ -102,6 +102,7 @@ EFFECTS = (
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_seeds() -> None:
     counts: Counter[str] = Counter()
     failed: list[str] = []
@@ -122,6 +123,7 @@ def test_regressions(seed: int) -> None:
     run_seed(seed)
 
 
+@pytest.mark.slow
 def test_same_seed_same_trace_in_every_process() -> None:
     """Also with another hash seed: nothing may depend on the order of a set or on an address."""
     found = set()
@@ -139,6 +141,7 @@ def test_same_seed_same_trace_in_every_process() -> None:
 @pytest.mark.parametrize(
     ("fault", "effect"), [("stop_leader", "suspected"), ("damage_replacement", "truncation_damaged"), ("damage_after_recovery", "rebuilt")]
 )
+@pytest.mark.slow
 def test_faults_that_others_would_interrupt(fault: str, effect: str) -> None:
     seeds = (seed for seed in range(15, 100) if Cluster(seed).victim)  # in the others, no files are damaged
     assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in seeds)
@@ -154,6 +157,7 @@ QUICK_MUTANTS = (
 
 @pytest.mark.interpreted("replaces functions of the code under test")
 @pytest.mark.parametrize("name", QUICK_MUTANTS)
+@pytest.mark.slow
 def test_mutants_are_killed(name: str) -> None:
     _, seeds, text = hunt((name, 30))
     assert seeds > 0, f"{name}: {text}"

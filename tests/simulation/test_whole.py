@@ -46,6 +46,7 @@ EFFECTS = (
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_seeds() -> None:
     counts: Counter[str] = Counter()
     failed: list[str] = []
@@ -62,6 +63,7 @@ def test_seeds() -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_damaged_files_are_noticed_and_repaired() -> None:
     """A short form of `make damage`."""
     assert damage.run(damages=40) == []
@@ -76,6 +78,7 @@ def test_old_damage_in_the_metadata_is_found_at_the_start() -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_same_seed_same_trace_in_every_process() -> None:
     program = "from tests.simulation.cluster import run_seed; r = run_seed(4, 'cluster'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
     found = set()
@@ -89,6 +92,7 @@ def test_same_seed_same_trace_in_every_process() -> None:
 
 @pytest.mark.interpreted("replaces functions of the code under test")
 @pytest.mark.timeout(900)
+@pytest.mark.slow
 def test_replicas_made_from_old_metadata_are_found() -> None:
     """Less than half of all seeds find it; the first ones here do."""
     with mutated("nodes: replicas are made from metadata that may be old"), pytest.raises(Broken):
