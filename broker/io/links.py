@@ -5,7 +5,6 @@ Errors of the transport are translated to OSError, on which callers retry.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
@@ -51,6 +50,7 @@ Connect = Callable[[NodeConfig, int, Random, Fatal], Transport]
 
 def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fatal) -> Transport:
     """The network of a real node. Imports gRPC, which takes long."""
+    from raft.transport import drop_removed_switch
     from raft.transport.network import GrpcNetwork
     from raft.transport.options import NetworkConfig
     from raft.wire import NodeIdentity
@@ -69,14 +69,6 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         **_credentials(network.tls),
     )
     return GrpcNetwork(NodeIdentity(b"", config.node_id, incarnation), settings, random, fatal)
-
-
-def drop_removed_switch() -> None:
-    """gRPC reads its switches at its first use, and prints an error for one that it no longer has (docs/adr/0041)."""
-    import grpc
-
-    if [int(part) for part in grpc.__version__.split(".")[:2]] >= [1, 86]:
-        os.environ["GRPC_EXPERIMENTS"] = os.environ.get("GRPC_EXPERIMENTS", "").replace(",-event_engine_listener", "")
 
 
 def _credentials(tls: TlsConfig | None) -> dict[str, Any]:

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import sys
 from types import ModuleType
 from typing import Any
 
 RAFT = "raft.transport.chronik_raft_pb2"
 CLUSTER = "raft.transport.chronik_cluster_pb2"
+_loaded: dict[str, ModuleType] = {}
+"""`sys.modules` also has modules that another thread is still importing."""
 
 
 async def load(name: str) -> ModuleType:
     """Return the module `name`. Imports it on a thread if necessary."""
-    module = sys.modules.get(name)
-    if module is not None and not getattr(getattr(module, "__spec__", None), "_initializing", False):
-        return module
-    return await asyncio.to_thread(importlib.import_module, name)
+    if name not in _loaded:
+        _loaded[name] = await asyncio.to_thread(importlib.import_module, name)
+    return _loaded[name]
 
 
 async def raft_classes() -> ModuleType:

@@ -10,7 +10,7 @@ from tests.conditions import until
 
 
 def test_grpc_knows_all_our_switches():
-    script = "import raft.transport.network, grpc, broker.io.links as links; links.drop_removed_switch(); grpc.server(None)"
+    script = "import raft.transport.network, grpc; raft.transport.drop_removed_switch(); grpc.server(None)"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stderr == ""
 
 
