@@ -57,6 +57,7 @@ def finish_checkpoint(store: WalStore) -> list[GroupRecord]:
             return job.checkpoint.groups
 
 
+@pytest.mark.interpreted("replaces a method of DurableLog")
 def test_no_step_visits_all_logs_while_the_journal_comes_round(monkeypatch: pytest.MonkeyPatch) -> None:
     logs, visits, most = Logs(), [], 0
     needed = DurableLog.needed_generation
