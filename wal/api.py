@@ -167,6 +167,31 @@ class CheckJob(ReadJob, Protocol):
         """Close the file, also before the end."""
 
 
+class Sealed(Protocol):
+    """Work on the segments of a log that are complete on disk."""
+
+    def has_gap_frames(self) -> bool:
+        """Whether a reader has met gap frames, which a rewrite would now turn into ranges (`wal.gaps`)."""
+
+    def forget_gap_frames(self) -> None:
+        """`has_gap_frames` is False until a reader meets some again."""
+
+    def segments(self) -> Sequence[SegmentSummary]: ...
+
+    def scan_job(self, first_index: int, stop_index: int, visit: Visit) -> ScanJob:
+        """Read the sealed segments with entries of [first_index, stop_index) only. Skips entries without a payload."""
+
+    def check_job(self, index: int, active: bool = False) -> CheckJob | None:
+        """Check the first sealed segment that begins at or after entry `index`; None if there is none. `active`: also the last segment, to which
+        nothing may be written meanwhile."""
+
+    def rewrite_job(self, first_index: int, stop_index: int, rewrite: Rewrite, whole: bool = True) -> RewriteJob | None:
+        """Write the sealed segments with entries of [first_index, stop_index) only again, as one. None if there are none.
+
+        `whole`: note the time for segments that were not rewritten before, because `rewrite` covers all of their entries.
+        """
+
+
 class GroupLog(Protocol):
     """One group's log. first_index ≤ index ≤ last_index are readable; flushed_index ≤ last_index; committed_index ≤ last_index.
 
@@ -260,27 +285,8 @@ class GroupLog(Protocol):
     def lost_segment(self) -> str:
         """To ask after a read: the path of a file that was not there although the log needs it, "" when none is missing. It is damage."""
 
-    def has_gap_frames(self) -> bool:
-        """Whether a reader has met gap frames, which a rewrite would now turn into ranges (`wal.gaps`)."""
-
-    def forget_gap_frames(self) -> None:
-        """`has_gap_frames` is False until a reader meets some again."""
-
-    def sealed_segments(self) -> Sequence[SegmentSummary]:
-        """The segments that are complete on disk."""
-
-    def scan_job(self, first_index: int, stop_index: int, visit: Visit) -> ScanJob:
-        """Read the sealed segments with entries of [first_index, stop_index) only. Skips entries without a payload."""
-
-    def check_job(self, index: int, active: bool = False) -> CheckJob | None:
-        """Check the first sealed segment that begins at or after entry `index`; None if there is none. `active`: also the last segment, to which
-        nothing may be written meanwhile."""
-
-    def rewrite_job(self, first_index: int, stop_index: int, rewrite: Rewrite, whole: bool = True) -> RewriteJob | None:
-        """Write the sealed segments with entries of [first_index, stop_index) only again, as one. None if there are none.
-
-        `whole`: note the time for segments that were not rewritten before, because `rewrite` covers all of their entries.
-        """
+    @property
+    def sealed(self) -> Sealed: ...
 
     def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
         """Read entries from index `low`, from segments or from memory. `for_client`: emptied entries as ranges, even if not all nodes know them."""

@@ -143,7 +143,7 @@ class Joining:
         Old damage would otherwise be found when another node has lost its log and needs these entries. Then the metadata would have no majority.
         """
         index = 0
-        while (job := log.check_job(index, active=True)) is not None:
+        while (job := log.sealed.check_job(index, active=True)) is not None:
             index = job.next_index
             while not job.ended:
                 done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()

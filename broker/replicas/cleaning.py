@@ -132,10 +132,10 @@ class Cleaning:
         if log.quarantined or log.active_segment().first_index > partition.group.applied_index + 1:
             return None  # damaged, or still reading committed entries: their files must stay
         end_offset = self._ends.get(partition.group_id, (partition, -1))[1]
-        sealed = log.sealed_segments()
+        sealed = log.sealed.segments()
         if partition.survey.end_offset:
             sealed = partition.segments()[: len(sealed)]
-        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms(), log.has_gap_frames())
+        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms(), log.sealed.has_gap_frames())
 
     def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")
@@ -162,7 +162,7 @@ class Cleaning:
         if end_offset < 0:
             self._retry_ms[partition.group_id] = self._clock.now_ms() + RETRY_MS
             return
-        partition.group.log.forget_gap_frames()
+        partition.group.log.sealed.forget_gap_frames()
         self.passes += 1
         total.passes += 1
         total.last_ms = self._wall_time_ms()

@@ -218,7 +218,7 @@ class Scrubbing:
                 self._running = False
                 return
             partition = self._partitions.get(self._left[-1])
-            job = None if partition is None or partition.group.log.quarantined else partition.group.log.check_job(self._index)
+            job = None if partition is None or partition.group.log.quarantined else partition.group.log.sealed.check_job(self._index)
             if partition is not None and job is not None:
                 self._step(partition, job)
                 return
@@ -271,7 +271,7 @@ class Scrubbing:
 
     def _needs(self, partition: Partition, index: int, path: str) -> bool:
         """Whether the partition still exists, and the segment is still part of its log."""
-        found = partition.group.log.check_job(index) if self._partitions.get(partition.group_id) is partition else None
+        found = partition.group.log.sealed.check_job(index) if self._partitions.get(partition.group_id) is partition else None
         return found is not None and found.path == path
 
     def _heal(self, found: Damaged) -> None:

@@ -197,12 +197,12 @@ class WalMachine(RuleBasedStateMachine):
         """Write sealed segments again, as compaction does, here with the same payloads."""
         log = self.store.groups[PARTITION]
         if self.rewrite is None:
-            sealed = log.sealed_segments()
+            sealed = log.sealed.segments()
             if len(sealed) < 2:
                 return
             first = self.random.randrange(len(sealed) - 1)
             stops = [*(segment.first_index for segment in sealed), log.segments()[len(sealed)].first_index]
-            self.rewrite = log.rewrite_job(sealed[first].first_index, stops[self.random.randint(first + 1, len(sealed))], Same())
+            self.rewrite = log.sealed.rewrite_job(sealed[first].first_index, stops[self.random.randint(first + 1, len(sealed))], Same())
         if self.rewrite is None:
             return
         try:

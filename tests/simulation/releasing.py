@@ -29,11 +29,11 @@ class Same:
 
 def merge_segments(node: SimNode, group: RaftGroup) -> None:
     """Write some of the sealed segments again as one, as compaction does."""
-    sealed = group.log.sealed_segments()
+    sealed = group.log.sealed.segments()
     if len(sealed) < 2:
         return
     first = node.random.randrange(len(sealed) - 1)
-    job = group.log.rewrite_job(sealed[first].first_index, sealed[-1].first_index, Same())
+    job = group.log.sealed.rewrite_job(sealed[first].first_index, sealed[-1].first_index, Same())
     if job is None:
         return
 

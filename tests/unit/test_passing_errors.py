@@ -25,7 +25,7 @@ from tests.unit.metadata.support import brokers, image_of, topic_id
 from tests.unit.network.test_memory_limiter import MIB, Bounded, unread_response
 from tests.unit.replicas import test_cleaning, test_retention, test_scrubbing
 from wal.entry import META_GROUP
-from wal.logs.group_log import GroupLog
+from wal.logs.sealed import Sealed
 
 pytestmark = pytest.mark.interpreted("methods are replaced")
 FailOnce = Callable[[object, str], None]
@@ -62,7 +62,7 @@ def repeat(times: int, work: Callable[[int], object]) -> None:
             work(number)
 
 
-@pytest.mark.parametrize("failing", [(GroupLog, "check_job"), (test_scrubbing.Scrubbing, "_advance")])
+@pytest.mark.parametrize("failing", [(Sealed, "check_job"), (test_scrubbing.Scrubbing, "_advance")])
 def test_checks_for_damage(fail_once: FailOnce, failing: tuple[object, str]) -> None:
     scrubbed = test_scrubbing.Scrubbed()
     fail_once(*failing)

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
-from functools import partial
 from operator import attrgetter
 from typing import Protocol
 
-from wal.api import READ_ENTRIES_MAX, AppliedState, HardState, Rewrite, SegmentSummary, StartState, Visit
+from wal.api import READ_ENTRIES_MAX, AppliedState, HardState, Sealed, SegmentSummary, StartState
 from wal.entry import Entry, EntryKind, GroupId
 from wal.errors import check
 from wal.frame import HAS_STATE_FLAG, NEEDS_STATE_FLAG, Control, Copy, FrameKind, Item, pack_created, state_frame
@@ -26,9 +25,7 @@ from wal.segments.read_job import (
     plan_read_at_timestamp,
     plan_start_state,
 )
-from wal.segments.rewriting import RewriteJob, ScanJob, SegmentFiles, plan_rewrite
 from wal.segments.rolling import PendingStart, summarize
-from wal.segments.scrubbing import CheckJob
 from wal.segments.segment import GroupKey, SegmentInfo
 
 _index_of = attrgetter("index")
@@ -51,15 +48,9 @@ class Owner(Protocol):
     def queue_write_behind(self, log: GroupLog) -> None:
         """Queue `log` for write-behind: it has enough committed, flushed entries for a piece."""
 
-    def segment_files(self, log: GroupLog) -> SegmentFiles: ...
+    def sealed(self, log: GroupLog) -> Sealed: ...
 
     def quarantine_changed(self, log: GroupLog) -> None: ...
-
-    def before_rewrite(self, log: GroupLog) -> None:
-        """Segments of `log` are about to be replaced."""
-
-    def rewritten(self, log: GroupLog, number: int, used: bool) -> None:
-        """Segments of `log` were rewritten as segment `number`. Remove the old files after the next checkpoint, or the new one if it is not used."""
 
 
 class GroupLog:
@@ -423,35 +414,9 @@ class GroupLog:
     def lost_segment(self) -> str:
         return lost_segment(self, self._owner.access)
 
-    def has_gap_frames(self) -> bool:
-        access = self._owner.access
-        return access.ranges and self.key in access.with_gaps
-
-    def forget_gap_frames(self) -> None:
-        self._owner.access.with_gaps.discard(self.key)
-
-    def sealed_segments(self) -> Sequence[SegmentSummary]:
-        return [] if self.reset_pending else self.segments()[: len(self.durable.segments.sealed)]
-
-    def scan_job(self, first_index: int, stop_index: int, visit: Visit) -> ScanJob:
-        return ScanJob(self._owner.segment_files(self), self._sealed(first_index, stop_index), visit)
-
-    def check_job(self, index: int, active: bool = False) -> CheckJob | None:
-        segments = self.durable.segments
-        info = next(segments.sealed.between(index, 1 << 63), segments.active if active else None)
-        if info is None or info.first_index < index or self.reset_pending:
-            return None
-        return CheckJob(self._owner.access, self._owner.segment_files(self).path(info), self.key, info)
-
-    def rewrite_job(self, first_index: int, stop_index: int, rewrite: Rewrite, whole: bool = True) -> RewriteJob | None:
-        infos, owner = self._sealed(first_index, stop_index), self._owner
-        if not infos:
-            return None
-        hooks = partial(owner.before_rewrite, self), partial(owner.rewritten, self)
-        return plan_rewrite(self, owner.segment_files(self), infos, rewrite, owner.wall_ms if whole else None, *hooks)
-
-    def _sealed(self, first_index: int, stop_index: int) -> list[SegmentInfo]:
-        return [] if self.reset_pending else list(self.durable.segments.sealed.between(first_index, stop_index))
+    @property
+    def sealed(self) -> Sealed:
+        return self._owner.sealed(self)
 
     def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
         return plan_read(self, self._owner.access, low, max_bytes, for_client)

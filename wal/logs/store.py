@@ -8,6 +8,7 @@ Idle groups cost nothing: only groups with staged frames or with entries outside
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 
 from wal import api
@@ -25,6 +26,7 @@ from wal.logs.directory import open_directory
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
 from wal.logs.reclaim import Reclaim
+from wal.logs.sealed import Sealed
 from wal.logs.trash import Removals, Trash
 from wal.logs.write_behind import WriteBehind
 from wal.segments.numbers import NumberTable
@@ -223,8 +225,9 @@ class WalStore:
     def queue_write_behind(self, log: GroupLog) -> None:
         self._write_behind.queue(log)
 
-    def segment_files(self, log: GroupLog) -> SegmentFiles:
-        return SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings, ranges=self.access.ranges)
+    def sealed(self, log: GroupLog) -> api.Sealed:
+        files = SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings, ranges=self.access.ranges)
+        return Sealed(log, files, self.access, self.wall_ms, partial(self.before_rewrite, log), partial(self.rewritten, log))
 
     def quarantine_changed(self, log: GroupLog) -> None:
         if log.quarantined and not log.deleted:
@@ -237,6 +240,7 @@ class WalStore:
             self._checkpoints.draft.record(log)
 
     def rewritten(self, log: GroupLog, number: int, used: bool) -> None:
+        """Segments of `log` were rewritten as segment `number`. Remove the old files after the next checkpoint, or the new one if it is not used."""
         if used:
             self._checkpoints.rewritten(log)
         elif not log.deleted:

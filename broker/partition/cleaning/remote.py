@@ -74,7 +74,7 @@ class HelperWork:
         return self._channel
 
     def scan(self, log: GroupLog, first_index: int, stop_index: int, end_offset: int) -> Steps:
-        job = log.scan_job(first_index, stop_index, lambda *_: False)
+        job = log.sealed.scan_job(first_index, stop_index, lambda *_: False)
         message = Scan(self._plan, self._limits.max_table_bytes, self._limits.bytes_per_second, job.order(), end_offset, self._limits.patience_s)
         return _Request(self, message, lambda: None, self._answered)
 
@@ -92,7 +92,7 @@ class HelperWork:
         return self._end_offset
 
     def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
-        job = log.rewrite_job(first_index, stop_index, _Elsewhere(), whole)
+        job = log.sealed.rewrite_job(first_index, stop_index, _Elsewhere(), whole)
         if job is None:
             return None
 

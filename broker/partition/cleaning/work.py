@@ -44,7 +44,7 @@ class Work(Protocol):
         """Return the offset up to which the pass can compact them, after the scan."""
 
     def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
-        """See `wal.api.GroupLog.rewrite_job`."""
+        """See `wal.api.Sealed.rewrite_job`."""
 
     def settled(self) -> list[int]:
         """Markers that became settled in the segment just written; see `Compaction`."""
@@ -106,13 +106,13 @@ class LocalWork:
 
     def scan(self, log: GroupLog, first_index: int, stop_index: int, end_offset: int) -> Steps:
         self._end_offset = end_offset
-        return log.scan_job(first_index, stop_index, self._cleaner.visit)
+        return log.sealed.scan_job(first_index, stop_index, self._cleaner.visit)
 
     def scanned(self) -> int:
         return self._cleaner.scanned(self._end_offset)
 
     def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
-        job = log.rewrite_job(first_index, stop_index, self._cleaner, whole)
+        job = log.sealed.rewrite_job(first_index, stop_index, self._cleaner, whole)
         return None if job is None else (job, job)
 
     def settled(self) -> list[int]:

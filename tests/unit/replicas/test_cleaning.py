@@ -279,7 +279,7 @@ def test_tombstone_in_a_log_that_is_compacted_often(holders: tuple[int, ...]) ->
         kept.append((62, b"b", None) in node.contents())
         node.wall_ms += DAY_MS // 4
     assert all(kept[:4]) and kept[-1] == (len(holders) > 1)
-    assert len(node.group.log.sealed_segments()) <= 3
+    assert len(node.group.log.sealed.segments()) <= 3
 
 
 @everywhere

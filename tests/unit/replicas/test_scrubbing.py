@@ -52,7 +52,7 @@ class Scrubbed:
         self.log = self.node.group.log
 
     def path(self, at: int) -> str:
-        return f"/d/wal/topic/wal_0_{self.log.sealed_segments()[at].number:08d}.log"
+        return f"/d/wal/topic/wal_0_{self.log.sealed.segments()[at].number:08d}.log"
 
     def run(self, ms: int = 60_000) -> None:
         self.scrubbing.run({GROUP: self.node.partition})
@@ -139,7 +139,7 @@ def test_a_sector_that_stays_unreadable_is_damage() -> None:
 
 def test_rate_is_bounded_and_rounds_have_an_interval() -> None:
     one = Scrubbed(rate=1000)
-    size = sum(segment.size_bytes for segment in one.log.sealed_segments())
+    size = sum(segment.size_bytes for segment in one.log.sealed.segments())
     one.run(2_000)
     assert 0 < one.scrubbing.checked_bytes < size
     one.run(2 * size)
@@ -158,7 +158,7 @@ def test_a_restart_continues_the_round() -> None:
     one = Scrubbed(rate=1)
     one.node.timers.advance(SAVE_INTERVAL_MS)
     one.run(0)
-    first, rest = one.scrubbing.checked_bytes, sum(segment.size_bytes for segment in one.log.sealed_segments()[1:])
+    first, rest = one.scrubbing.checked_bytes, sum(segment.size_bytes for segment in one.log.sealed.segments()[1:])
     assert first
     again = Scrubbed(one.node)
     again.run()

@@ -27,7 +27,7 @@ SETTINGS = replace(SMALL, checkpoint_segments_max=5)
 
 
 def grow(store: WalStore, log: GroupLog, segments: int) -> None:
-    while len(log.sealed_segments()) < segments:
+    while len(log.sealed.segments()) < segments:
         write(store, log, 1, 5000)
     checkpoint(store)
 

@@ -144,7 +144,7 @@ def test_compaction_leaves_space_for_new_records(monkeypatch: pytest.MonkeyPatch
         assert log.start_segment(AppliedState(log.committed_index, b"state"))
         disk.work(60)
     disk.fs.faults.free_bytes = 2 * RESERVE + (20 << 10)
-    job = log.rewrite_job(1, log.last_index, Keep())
+    job = log.sealed.rewrite_job(1, log.last_index, Keep())
     assert job is not None
     with pytest.raises(DiskFullError):
         while not job.step():

@@ -122,7 +122,7 @@ def test_a_segment_that_is_replaced_meanwhile_is_read_from_the_new_one(written):
             return b"" if base_offset < 40 else payload
 
     def compact(*_):
-        job = log.rewrite_job(1, log.sealed_segments()[-1].first_index, Same())
+        job = log.sealed.rewrite_job(1, log.sealed.segments()[-1].first_index, Same())
         while job is not None and not job.step():
             pass
         assert job is None or job.complete()

@@ -64,7 +64,7 @@ def test_the_size_of_a_compacted_log_does_not_grow_with_its_age():
     expected = [(1, 4 * BILLION + 20), (4 * BILLION + 21, log.last_index - 1), (log.last_index, log.last_index)]  # a record count has 32 bits
     assert spans(read(log, 1)) == spans(read(log, BILLION)) == expected
     assert inspect.verify("/d", fs=fs).problems == []
-    check = log.check_job(1)
+    check = log.sealed.check_job(1)
     while not check.ended:
         check.run()
     assert [(row.index, row.last_index) for row in segment_rows(fs, check.path) if row.kind == "compacted"] == expected[:2]
@@ -79,7 +79,7 @@ def test_gap_frames_are_skipped_by_their_headers_and_become_ranges_when_allowed(
     before = positions(log)
     assert rewrite(log, 1, 34, Change())
     settle(store)
-    assert positions(log) == before and not log.has_gap_frames(), "an older follower gets each entry"
+    assert positions(log) == before and not log.sealed.has_gap_frames(), "an older follower gets each entry"
     expected = [(1, 5), (6, 6), (7, 16), (17, 17), (18, 27), (28, 28), (29, 33)]
     decompressed, record_counts = [], segment.record_counts
     monkeypatch.setattr(segment, "record_counts", lambda *frame: decompressed.append(1) or record_counts(*frame))
@@ -88,10 +88,10 @@ def test_gap_frames_are_skipped_by_their_headers_and_become_ranges_when_allowed(
         assert spans(job.entries) == expected
     assert len(decompressed) == 2 * 4, "one for each range"
     store.access.ranges = True
-    assert spans(read(log, 3)) == expected and log.has_gap_frames()
+    assert spans(read(log, 3)) == expected and log.sealed.has_gap_frames()
     assert rewrite(log, 1, 34, Same())
-    log.forget_gap_frames()
-    assert spans(read(log, 3)) == expected and not log.has_gap_frames()
+    log.sealed.forget_gap_frames()
+    assert spans(read(log, 3)) == expected and not log.sealed.has_gap_frames()
 
 
 def test_a_directory_with_ranges_keeps_a_version_that_older_releases_refuse():

@@ -68,7 +68,7 @@ def rolled(fs: MemoryFileSystem | None = None) -> tuple[MemoryFileSystem, WalSto
 
 
 def rewrite(log: GroupLog, first: int, stop: int, change: Change) -> bool:
-    job = log.rewrite_job(first, stop, change)
+    job = log.sealed.rewrite_job(first, stop, change)
     assert job is not None
     while not job.step():
         pass
@@ -105,7 +105,7 @@ def test_only_payloads_change() -> None:
 def test_segments_stay_apart_when_the_log_begins_between_them_meanwhile() -> None:
     """Otherwise no replica could begin where the log begins."""
     _, store, log = rolled()
-    job = log.rewrite_job(1, 34, Change())
+    job = log.sealed.rewrite_job(1, 34, Change())
     assert job is not None
     log.release(45)
     while not job.step():
@@ -177,7 +177,7 @@ def test_unchanged_segment_stays(change: Change) -> None:
 
 def test_released_segments_are_not_replaced() -> None:
     fs, store, log = rolled()
-    job = log.rewrite_job(1, 23, Change())
+    job = log.sealed.rewrite_job(1, 23, Change())
     assert job is not None
     log.release(40)
     settle(store)
@@ -191,7 +191,7 @@ def test_released_segments_are_not_replaced() -> None:
 
 def test_the_segment_with_which_the_log_begins_is_not_merged_away() -> None:
     _, store, log = rolled()
-    job = log.rewrite_job(1, 23, Change())
+    job = log.sealed.rewrite_job(1, 23, Change())
     assert job is not None
     while not job.step():
         pass
@@ -216,7 +216,7 @@ def test_a_released_segment_that_is_cut_meanwhile_is_not_damaged(kind: str, monk
     commit(store, log, 1)
     start(log)
     settle(store)
-    job = log.scan_job(1, 12, lambda *_: True) if kind == "scan" else log.rewrite_job(1, 12, Same())
+    job = log.sealed.scan_job(1, 12, lambda *_: True) if kind == "scan" else log.sealed.rewrite_job(1, 12, Same())
     assert job is not None
     job.step()
     log.release(22)
@@ -232,7 +232,7 @@ def test_a_released_segment_that_is_cut_meanwhile_is_not_damaged(kind: str, monk
 
 def test_deleted_group_leaves_no_files() -> None:
     fs, store, log = rolled()
-    job = log.rewrite_job(1, 23, Change())
+    job = log.sealed.rewrite_job(1, 23, Change())
     assert job is not None
     while not job.step():
         pass
@@ -247,7 +247,7 @@ def test_deleted_group_leaves_no_files() -> None:
 def test_a_log_that_is_created_again_keeps_its_files(steps: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     _, store, log = rolled()
-    job = log.rewrite_job(1, 23, Change())
+    job = log.sealed.rewrite_job(1, 23, Change())
     assert job is not None
     for _ in range(steps):
         if job.step():
@@ -271,7 +271,7 @@ def test_a_log_that_is_created_again_keeps_its_files(steps: int, monkeypatch: py
 
 def test_a_failed_read_of_the_header_is_not_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     _, _, log = rolled()
-    job = log.rewrite_job(1, 23, Change())
+    job = log.sealed.rewrite_job(1, 23, Change())
     assert job is not None
     original = MemoryFile.pread
 
@@ -288,7 +288,7 @@ def test_a_failed_read_of_the_header_is_not_damage(monkeypatch: pytest.MonkeyPat
 def test_full_disk_keeps_the_old_segments() -> None:
     fs, store, log = rolled()
     before = payloads(log)
-    job = log.rewrite_job(1, 23, Change(lambda offset: True))
+    job = log.sealed.rewrite_job(1, 23, Change(lambda offset: True))
     assert job is not None
     fs.faults.free_bytes = 0
     with pytest.raises(DiskFullError, match="to compact logs"):
@@ -304,7 +304,7 @@ def test_scan_reads_what_is_left() -> None:
     rewrite(log, 1, 12, Change(lambda offset: offset == 4))
     settle(store)
     found: list[int] = []
-    job = log.scan_job(1, 23, lambda base_offset, count, payload: found.append(base_offset) or base_offset < 24)  # type: ignore[func-returns-value]
+    job = log.sealed.scan_job(1, 23, lambda base_offset, count, payload: found.append(base_offset) or base_offset < 24)  # type: ignore[func-returns-value]
     while not job.step():
         pass
     assert found == [4, 20, 22, 24]
@@ -312,7 +312,7 @@ def test_scan_reads_what_is_left() -> None:
 
 def rewrite_elsewhere(log: GroupLog, first_index: int, stop_index: int, change: Change) -> bool:
     """Like `rewrite`, but another process writes the new segment."""
-    job = log.rewrite_job(first_index, stop_index, change)
+    job = log.sealed.rewrite_job(first_index, stop_index, change)
     assert job is not None
     fs, order = job._files.fs, msgspec.msgpack.decode(job.order(), type=Order)
     files = order.files(fs, lambda _: -1)
@@ -394,13 +394,13 @@ def test_entries_that_were_emptied_before_are_not_restored_and_count_for_a_step(
         settle(store)
         start(log)
         settle(store)
-        assert rewrite(log, log.sealed_segments()[-1].first_index, log.last_index + 1, Change())
+        assert rewrite(log, log.sealed.segments()[-1].first_index, log.last_index + 1, Change())
     before = positions(log)
     with monkeypatch.context() as patched:
         patched.delattr("wal.segments.segment.entries_of")
         assert rewrite(log, 1, log.last_index + 1, Change())
         patched.setattr("wal.segments.rewriting.STEP_BYTES", 2000)  # more than the frames take
-        scan, job = log.scan_job(1, log.last_index + 1, lambda *_: True), log.rewrite_job(1, log.last_index + 1, Change())
+        scan, job = log.sealed.scan_job(1, log.last_index + 1, lambda *_: True), log.sealed.rewrite_job(1, log.last_index + 1, Change())
         assert job is not None and not job.step() and not scan.step()
         scan.close()
         job.complete(False)
