@@ -75,15 +75,15 @@ def test_a_new_replica_of_a_large_partition(cluster: ProcessCluster) -> None:
     wait_known(cluster, TOPIC)
     producer = producer_of(cluster)
     value = os.urandom(64 << 10)
-    for _ in range(SIZE_MIB // 16):
-        produce(producer, TOPIC, [value] * 256)
+    for _ in range(256):  # many entries: a replica that lacks at most CATCH_UP_ENTRIES becomes a voter, however large they are
+        produce(producer, TOPIC, [value] * (SIZE_MIB // 16))
     set_rate(cluster, SLOW)
     throttled = {"leader_replication_throttled_replicas": "0:1,0:2,0:3", "follower_replication_throttled_replicas": "0:4"}
     configure(cluster, ResourceType.TOPIC, [TOPIC], **throttled)
     with BackgroundProducer(cluster, TOPIC) as load:
         load.wait_for_more(500)
         admin.alter_partition_reassignments({Place(TOPIC, 0): [1, 2, 4]})
-        wait_until("the copy to begin", lambda: copied(cluster) > 0)
+        wait_until("the copy to begin", lambda: copied(cluster) > 0 and admin.list_partition_reassignments())
         assert admin.list_partition_reassignments()[Place(TOPIC, 0)]["adding_replicas"] == [4]
         check_rate(cluster, SLOW, 3 * SLOW)
         load.wait_for_more(500)
