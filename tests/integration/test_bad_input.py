@@ -95,6 +95,7 @@ def test_a_node_survives_thousands_of_malformed_frames(single: ProcessCluster) -
     assert fuzz(single, 3_000, seed=11) == []
 
 
+@pytest.mark.slow
 def test_a_replica_with_a_damaged_segment_does_not_serve_it(tmp_path: Path) -> None:
     """A byte is flipped while a node is down. The node restarts as the preferred leader, and must not return the damaged record."""
     values = [b"%06d" % n + b"v" * 10_000 for n in range(300)]

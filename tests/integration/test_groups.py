@@ -225,6 +225,7 @@ def test_the_coordinator_is_killed(cluster: ProcessCluster, admin: AdminClient, 
     assert committed(cluster, "killed", topic) == dict.fromkeys(range(PARTITIONS), 3 * RECORDS // PARTITIONS)
 
 
+@pytest.mark.slow
 def test_no_commit_is_lost_and_none_goes_back(cluster: ProcessCluster, admin: AdminClient, topic: str) -> None:
     """One client commits 1, 2, 3, … while coordinators are killed in turn. Another reads the committed offsets."""
     acknowledged = -1001  # nothing

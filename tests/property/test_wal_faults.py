@@ -180,6 +180,7 @@ def check_recovered(store: WalStore, known: Known) -> None:
 
 
 @pytest.mark.parametrize("keep", ["none", "random", "all"])
+@pytest.mark.slow
 def test_power_cut_at_every_step_recovers(keep: Keep) -> None:
     total = count_changes(lambda fs: session(fs, Known()))
     assert total > 400

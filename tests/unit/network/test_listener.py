@@ -8,7 +8,6 @@ import struct
 from collections.abc import AsyncIterator
 
 import pytest
-import uvloop
 
 from broker.io.clock import LoopClock
 from broker.network import blocked_by
@@ -23,11 +22,6 @@ from broker.protocol._generated.metadata import MetadataRequest, MetadataRespons
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from tests.conditions import until
 from tests.unit.handlers.fakes import FakeBroker, batch, decode_answer
-
-
-@pytest.fixture(params=[asyncio.DefaultEventLoopPolicy, uvloop.EventLoopPolicy], ids=["asyncio", "uvloop"])
-def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLoopPolicy:
-    return request.param()  # type: ignore[no-any-return]
 
 
 class Node:

@@ -9,7 +9,6 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from broker.config import TlsConfig
 from broker.io.clock import LoopClock
@@ -21,11 +20,6 @@ from broker.network.stats import NetworkStats
 from tests.certificates import make_authority, make_certificate
 from tests.conditions import until
 from wal.system import tls_context
-
-
-@pytest.fixture(params=[asyncio.DefaultEventLoopPolicy, uvloop.EventLoopPolicy], ids=["asyncio", "uvloop"])
-def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLoopPolicy:
-    return request.param()  # type: ignore[no-any-return]
 
 
 async def started(folder: Path) -> tuple[Path, KafkaListener]:

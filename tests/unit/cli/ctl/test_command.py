@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -42,8 +43,13 @@ def commands(found: typer.Typer, path: tuple[str, ...] = ()) -> Iterator[tuple[s
         yield from commands(one.typer_instance, (*path, one.name))
 
 
+built_once = cache(typer.main.get_command)
+"""Typer builds all commands for each call, which takes most of its time."""
+
+
 @pytest.mark.parametrize("path", list(commands(app)), ids=" ".join)
-def test_every_command_has_help(path: tuple[str, ...]) -> None:
+def test_every_command_has_help(path: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(typer.main, "get_command", built_once)
     result = CliRunner().invoke(app, [*path, "--help"], prog_name="kraft-ctl")
     assert result.exit_code == 0, result.exception
     assert result.stdout.splitlines()[0] == (help_text(app, [*path, "--help"], "kraft-ctl") or "").splitlines()[0]
