@@ -68,6 +68,9 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._http.connection_lost(error)
         self._closed.set()
+        self.release()
+
+    def release(self) -> None:
         del self._http  # it refers back to this
 
     def pause_writing(self) -> None:
@@ -109,8 +112,9 @@ async def application(scope: Scope, receive: Receive, send: Send) -> None:
 class Upgrade(asyncio.Protocol):
     """Passes a connection that asks for WebSocket to `take`. uvicorn has checked the head of its request, and delivers it in one piece."""
 
-    def __init__(self, take: Callable[[Scope, bytes, asyncio.Transport], None], **_: Any) -> None:
+    def __init__(self, take: Callable[[Scope, bytes, asyncio.Transport], None], app_state: dict[str, Connection], **_: Any) -> None:
         self._take = take
+        app_state["connection"].release()  # it will not learn when the transport closes
 
     def connection_made(self, transport: Any) -> None:
         self._transport: asyncio.Transport = transport

@@ -1,6 +1,8 @@
 """What the connections assume of uvicorn."""
 
 import asyncio
+import gc
+import weakref
 from types import SimpleNamespace
 
 from starlette.requests import Request
@@ -31,6 +33,23 @@ async def test_websockets_are_passed_on_with_their_request_and_do_not_count(monk
         assert (request.client, request.scope["server"]) == (writer.get_extra_info("sockname"), writer.get_extra_info("peername"))
         writer.close()
     await handle.stop()
+
+
+async def test_a_websocket_leaves_nothing_to_the_garbage_collector(monkeypatch):
+    seen = []
+    monkeypatch.setattr(connections, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(connections.Connection, "_check", lambda connection, _: seen.append(weakref.ref(connection)))
+    live = SimpleNamespace(take=lambda scope, head, transport: transport.close(), stop=lambda: asyncio.sleep(0))
+    handle = await serve_app(lambda: (None, live), "127.0.0.1", 0)
+    gc.disable()
+    try:
+        _, writer = await asyncio.open_connection("127.0.0.1", handle.port)
+        writer.write(b"GET /live HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+        await until(lambda: seen and seen[0]() is None)
+        writer.close()
+    finally:
+        gc.enable()
+        await handle.stop()
 
 
 async def test_a_client_that_does_not_read_holds_up_its_response_and_is_closed(monkeypatch):
