@@ -26,13 +26,9 @@ class DecoderEmitter:
         if new:
             self._emit_nested(layout)
             out = self._out
-            out(f"def {name}(buffer, position, size):")
-            out.depth += 1
-            self._emit_body(layout)
-            out("return item, position")
-            out.depth -= 1
-            out()
-            out()
+            with out.block(f"def {name}(buffer, position, size):"):
+                self._emit_body(layout)
+                out("return item, position")
         return name
 
     def emit_list(self, layout: StructLayout) -> str:
@@ -40,19 +36,13 @@ class DecoderEmitter:
         if new:
             self._emit_nested(layout)
             out = self._out
-            out(f"def {name}(buffer, position, size, count):")
-            out.depth += 1
-            out("items = []")
-            out("append = items.append")
-            out("for _ in range(count):")
-            out.depth += 1
-            self._emit_body(layout)
-            out("append(item)")
-            out.depth -= 1
-            out("return items, position")
-            out.depth -= 1
-            out()
-            out()
+            with out.block(f"def {name}(buffer, position, size, count):"):
+                out("items = []")
+                out("append = items.append")
+                with out.block("for _ in range(count):"):
+                    self._emit_body(layout)
+                    out("append(item)")
+                out("return items, position")
         return name
 
     def _emit_nested(self, layout: StructLayout) -> None:
@@ -74,7 +64,7 @@ class DecoderEmitter:
         out(f"item = _new({class_name})")
         present = {field.field.name for field in layout.fields}
         for schema in layout.schema.fields:
-            value = _variable(schema) if schema.name in present else self._default(schema)
+            value = _variable(schema) if schema.name in present else default_text(schema, self._names)
             out(f"item.{schema.name} = {value}")
 
     def _flush(self) -> None:
@@ -201,40 +191,29 @@ class DecoderEmitter:
         self._pending.append(("B", "_tags"))
         self._flush()
         for field in tagged:
-            out(f"{_variable(field.field)} = {self._default(field.field)}")
-        out("if _tags:")
-        out.depth += 1
-        if not tagged:
-            out(f"position = {self._names.primitive('skip_tagged_fields')}(buffer, position - 1, size)")
-            out.depth -= 1
-            return
-        read_uvarint = self._names.primitive("read_uvarint")
-        self._emit_long_varint("_tags")
-        out("if _tags * 2 > size - position:")
-        out(f'    raise {self._names.error("too_many")}("{owner}\'s tagged fields", position, _tags, size - position)')
-        out("for _ in range(_tags):")
-        out.depth += 1
-        out(f"_tag, position = {read_uvarint}(buffer, position)")
-        out(f"_length, position = {read_uvarint}(buffer, position)")
-        out("_tag_end = position + _length")
-        out("if _tag_end > size:")
-        out(f'    raise {self._names.error("truncated")}("{owner}\'s tagged fields", position, _length, size - position)')
-        word = "if"
-        for field in tagged:
-            out(f"{word} _tag == {field.tag}:")
-            word = "elif"
-            out.depth += 1
-            self._emit_field(field, owner)
-            self._flush()
-            out("if position != _tag_end:")
-            out(f'    raise {self._names.error("bad_tag")}("{owner}.{field.field.name}", position, _tag_end)')
-            out.depth -= 1
-        out("else:")
-        out("    position = _tag_end")
-        out.depth -= 2
-
-    def _default(self, field: Field) -> str:
-        return default_text(field, self._names)
+            out(f"{_variable(field.field)} = {default_text(field.field, self._names)}")
+        with out.block("if _tags:"):
+            if not tagged:
+                out(f"position = {self._names.primitive('skip_tagged_fields')}(buffer, position - 1, size)")
+                return
+            read_uvarint = self._names.primitive("read_uvarint")
+            self._emit_long_varint("_tags")
+            out("if _tags * 2 > size - position:")
+            out(f'    raise {self._names.error("too_many")}("{owner}\'s tagged fields", position, _tags, size - position)')
+            with out.block("for _ in range(_tags):"):
+                out(f"_tag, position = {read_uvarint}(buffer, position)")
+                out(f"_length, position = {read_uvarint}(buffer, position)")
+                out("_tag_end = position + _length")
+                out("if _tag_end > size:")
+                out(f'    raise {self._names.error("truncated")}("{owner}\'s tagged fields", position, _length, size - position)')
+                for field in tagged:
+                    with out.block(f"{'if' if field is tagged[0] else 'elif'} _tag == {field.tag}:"):
+                        self._emit_field(field, owner)
+                        self._flush()
+                        out("if position != _tag_end:")
+                        out(f'    raise {self._names.error("bad_tag")}("{owner}.{field.field.name}", position, _tag_end)')
+                out("else:")
+                out("    position = _tag_end")
 
 
 _SIZES = dict(FIXED.values()) | {"B": 1}

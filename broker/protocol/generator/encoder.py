@@ -25,12 +25,8 @@ class EncoderEmitter:
         if new:
             self._emit_nested(layout)
             out = self._out
-            out(f"def {name}(out, item):")
-            out.depth += 1
-            self._emit_body(layout)
-            out.depth -= 1
-            out()
-            out()
+            with out.block(f"def {name}(out, item):"):
+                self._emit_body(layout)
         return name
 
     def emit_list(self, layout: StructLayout) -> str:
@@ -38,18 +34,12 @@ class EncoderEmitter:
         if new:
             self._emit_nested(layout)
             out = self._out
-            out(f"def {name}(out, items):")
-            out.depth += 1
-            if _is_fixed(layout):
-                self._emit_fixed_list(layout)
-            else:
-                out("for item in items:")
-                out.depth += 1
-                self._emit_body(layout)
-                out.depth -= 1
-            out.depth -= 1
-            out()
-            out()
+            with out.block(f"def {name}(out, items):"):
+                if _is_fixed(layout):
+                    self._emit_fixed_list(layout)
+                else:
+                    with out.block("for item in items:"):
+                        self._emit_body(layout)
         return name
 
     def _emit_fixed_list(self, layout: StructLayout) -> None:
@@ -97,11 +87,9 @@ class EncoderEmitter:
         out = self._out
         out(f"if {expression} < 128:")
         out(f"    {self._write([*self._pending, ('B', expression)])}")
-        out("else:")
-        out.depth += 1
-        self._flush()
-        out(f"{self._names.primitive('write_uvarint')}({self._target}, {expression})")
-        out.depth -= 1
+        with out.block("else:"):
+            self._flush()
+            out(f"{self._names.primitive('write_uvarint')}({self._target}, {expression})")
 
     def _emit_field(self, layout: FieldLayout) -> None:
         field = layout.field
@@ -180,24 +168,20 @@ class EncoderEmitter:
     def _emit_tagged_fields(self, tagged: list[FieldLayout]) -> None:
         out = self._out
         self._flush()
-        out(f"if {' or '.join(_differs(field, 'item') for field in tagged)}:")
-        out.depth += 1
-        out("_count = 0")
-        out("_section = bytearray()")
-        for field in tagged:
-            out(f"if {_differs(field, 'item')}:")
-            out.depth += 1
-            out("_count += 1")
-            out("_body = bytearray()")
-            target, self._target = self._target, "_body"
-            self._emit_field(field)
-            self._flush()
-            self._target = target
-            out(f"{self._names.primitive('write_tag')}(_section, {field.tag}, _body)")
-            out.depth -= 1
-        out(f"{self._names.primitive('write_uvarint')}({self._target}, _count)")
-        out(f"{self._target} += _section")
-        out.depth -= 1
+        with out.block(f"if {' or '.join(_differs(field, 'item') for field in tagged)}:"):
+            out("_count = 0")
+            out("_section = bytearray()")
+            for field in tagged:
+                with out.block(f"if {_differs(field, 'item')}:"):
+                    out("_count += 1")
+                    out("_body = bytearray()")
+                    target, self._target = self._target, "_body"
+                    self._emit_field(field)
+                    self._flush()
+                    self._target = target
+                    out(f"{self._names.primitive('write_tag')}(_section, {field.tag}, _body)")
+            out(f"{self._names.primitive('write_uvarint')}({self._target}, _count)")
+            out(f"{self._target} += _section")
         out("else:")
         out(f"    {self._target}.append(0)")
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from broker.protocol.generator.schema import StructLayout, StructSchema, snake
 
@@ -16,6 +17,16 @@ class Source:
 
     def __call__(self, line: str = "") -> None:
         self.lines.append("    " * self.depth + line if line else "")
+
+    @contextmanager
+    def block(self, head: str) -> Iterator[None]:
+        """Indent the lines that follow `head`. Two empty lines end a block at the top level."""
+        self(head)
+        self.depth += 1
+        yield
+        self.depth -= 1
+        if not self.depth:
+            self.lines += ["", ""]
 
 
 class Names:
