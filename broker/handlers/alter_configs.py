@@ -11,7 +11,7 @@ from broker.metadata.operations.operations import ConfigOp
 from broker.network.request import Request
 from broker.protocol._generated.alter_configs import AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse
 from broker.security.acls import Operation
-from broker.serving.altering import Alteration, alter
+from broker.serving.altering import Alteration, Outcome, alter
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_settings
 from broker.serving.routes import returning
@@ -23,26 +23,19 @@ async def handle(services: Services, request: Request, body: AlterConfigsRequest
         Alteration(resource.resource_type, resource.resource_name, [(config.name, config.value, int(ConfigOp.SET)) for config in resource.configs])
         for resource in body.resources
     ]
-    outcomes = await alter(services, alterations, body.validate_only, replace=True)
-    return AlterConfigsResponse(
-        responses=[
-            AlterConfigsResourceResponse(
-                error_code=code, error_message=text, resource_type=resource.resource_type, resource_name=resource.resource_name
-            )
-            for resource, (code, text) in zip(body.resources, outcomes, strict=True)
-        ]
-    )
+    return _response(body, await alter(services, alterations, body.validate_only, replace=True))
 
 
 def on_error(body: AlterConfigsRequest, code: int, message: str) -> AlterConfigsResponse:
-    return AlterConfigsResponse(
-        responses=[
-            AlterConfigsResourceResponse(
-                error_code=code, error_message=message or None, resource_type=resource.resource_type, resource_name=resource.resource_name
-            )
-            for resource in body.resources
-        ]
-    )
+    return _response(body, [Outcome(code, message or None)] * len(body.resources))
+
+
+def _response(body: AlterConfigsRequest, outcomes: list[Outcome]) -> AlterConfigsResponse:
+    responses = [
+        AlterConfigsResourceResponse(error_code=code, error_message=text, resource_type=resource.resource_type, resource_name=resource.resource_name)
+        for resource, (code, text) in zip(body.resources, outcomes, strict=True)
+    ]
+    return AlterConfigsResponse(responses=responses)
 
 
 def _replaces_cluster_settings(element: Any) -> bool:

@@ -15,7 +15,7 @@ from broker.protocol._generated.incremental_alter_configs import (
     IncrementalAlterConfigsResponse,
 )
 from broker.security.acls import Operation
-from broker.serving.altering import Alteration, alter
+from broker.serving.altering import Alteration, Outcome, alter
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_settings
 from broker.serving.routes import returning
@@ -30,26 +30,19 @@ async def handle(services: Services, request: Request, body: IncrementalAlterCon
         )
         for resource in body.resources
     ]
-    outcomes = await alter(services, alterations, body.validate_only, replace=False)
-    return IncrementalAlterConfigsResponse(
-        responses=[
-            AlterConfigsResourceResponse(
-                error_code=code, error_message=text, resource_type=resource.resource_type, resource_name=resource.resource_name
-            )
-            for resource, (code, text) in zip(body.resources, outcomes, strict=True)
-        ]
-    )
+    return _response(body, await alter(services, alterations, body.validate_only, replace=False))
 
 
 def on_error(body: IncrementalAlterConfigsRequest, code: int, message: str) -> IncrementalAlterConfigsResponse:
-    return IncrementalAlterConfigsResponse(
-        responses=[
-            AlterConfigsResourceResponse(
-                error_code=code, error_message=message or None, resource_type=resource.resource_type, resource_name=resource.resource_name
-            )
-            for resource in body.resources
-        ]
-    )
+    return _response(body, [Outcome(code, message or None)] * len(body.resources))
+
+
+def _response(body: IncrementalAlterConfigsRequest, outcomes: list[Outcome]) -> IncrementalAlterConfigsResponse:
+    responses = [
+        AlterConfigsResourceResponse(error_code=code, error_message=text, resource_type=resource.resource_type, resource_name=resource.resource_name)
+        for resource, (code, text) in zip(body.resources, outcomes, strict=True)
+    ]
+    return IncrementalAlterConfigsResponse(responses=responses)
 
 
 def _changes_acl_settings(element: Any) -> bool:

@@ -25,20 +25,7 @@ def handle(services: Services, request: Request, body: OffsetDeleteRequest, repl
     known = [where for where in wanted if image.partition(*where) is not None]
 
     def done(errors: dict[TopicPartition, ErrorCode]) -> None:
-        topics = [
-            OffsetDeleteResponseTopic(
-                name=topic.name,
-                partitions=[
-                    OffsetDeleteResponsePartition(
-                        partition_index=partition.partition_index,
-                        error_code=errors.get((topic.name, partition.partition_index), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
-                    )
-                    for partition in topic.partitions
-                ],
-            )
-            for topic in body.topics
-        ]
-        reply(OffsetDeleteResponse(topics=topics))
+        reply(OffsetDeleteResponse(topics=_topics(body, errors, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)))
 
     def failed(error: KafkaError) -> None:
         reply(OffsetDeleteResponse(error_code=error.code))
@@ -47,14 +34,17 @@ def handle(services: Services, request: Request, body: OffsetDeleteRequest, repl
 
 
 def on_error(body: OffsetDeleteRequest, code: int, message: str) -> OffsetDeleteResponse:
-    topics = [
-        OffsetDeleteResponseTopic(
-            name=topic.name,
-            partitions=[OffsetDeleteResponsePartition(partition_index=one.partition_index, error_code=code) for one in topic.partitions],
-        )
+    return OffsetDeleteResponse(error_code=code, topics=_topics(body, {}, code))
+
+
+def _topics(body: OffsetDeleteRequest, errors: dict[TopicPartition, ErrorCode], otherwise: int) -> list[OffsetDeleteResponseTopic]:
+    def result(topic: str, index: int) -> OffsetDeleteResponsePartition:
+        return OffsetDeleteResponsePartition(partition_index=index, error_code=errors.get((topic, index), otherwise))
+
+    return [
+        OffsetDeleteResponseTopic(name=topic.name, partitions=[result(topic.name, one.partition_index) for one in topic.partitions])
         for topic in body.topics
     ]
-    return OffsetDeleteResponse(error_code=code, topics=topics)
 
 
 API = Api(

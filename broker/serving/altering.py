@@ -31,7 +31,7 @@ class Alteration(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    code: ErrorCode
+    code: int
     message: str | None
 
 
