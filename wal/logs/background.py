@@ -212,9 +212,8 @@ class Background:
 
     def _checkpoint_step(self) -> BackgroundJob | None:
         """Next step of a checkpoint; the last one returns its job. None: it waits for a flush."""
-        draft = self._checkpoints.step(
-            self._checkpoint_head, not self._flushes.starved, self._flushes.at_rest()
-        )  # a flush without room waits for this one
+        wait = not self._flushes.starved  # a flush without room waits for this one
+        draft = self._checkpoints.step(self._checkpoint_head, wait, self._flushes.at_rest())
         if draft is not None:
             return self._plan_checkpoint(draft)
         return None if self._checkpoints.waiting else self._plan_pause()

@@ -22,6 +22,7 @@ class Store(Protocol):
     disk_full: bool
     entry_bytes_max: int
 
+    def stage(self, log: GroupLog) -> None: ...
     def memory_is_short(self) -> bool: ...
 
     def deletions_flushed(self, logs: list[GroupLog]) -> None: ...
@@ -44,10 +45,6 @@ class Flushes:
         self.running: FlushJob | None = None
         self.seal_wanted = self.starved = False
         self.number = self.generation = self.large_file_bytes = 0
-
-    def stage(self, log: GroupLog) -> None:
-        log.is_staged = True
-        self.dirty.append(log)
 
     def note_idle(self) -> None:
         self.seal_wanted = not self._sealed and not self.dirty and self.running is None
@@ -155,7 +152,7 @@ class Flushes:
                 # voted. Otherwise the group would be created again, empty.
                 log.hard_state_staged = True
                 if not log.is_staged:
-                    self.stage(log)
+                    self._store.stage(log)
             elif item.kind == FrameKind.GROUP_DELETED:
                 deleted.append(log)
 

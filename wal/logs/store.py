@@ -220,7 +220,8 @@ class WalStore:
     # Called by logs
 
     def stage(self, log: GroupLog) -> None:
-        self._flushes.stage(log)
+        log.is_staged = True
+        self._flushes.dirty.append(log)
 
     def queue_write_behind(self, log: GroupLog) -> None:
         self._write_behind.queue(log)

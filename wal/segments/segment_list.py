@@ -6,7 +6,7 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import fields
-from itertools import starmap
+from itertools import chain, starmap
 from operator import attrgetter
 
 from wal.segments.numbers import Numbers
@@ -86,9 +86,7 @@ class Segments:
         self.resume = False  # the active segment may have bytes of an unfinished write after its end
 
     def __iter__(self) -> Iterator[SegmentInfo]:
-        yield from self.sealed
-        if self.active is not None:
-            yield self.active
+        return chain(self.sealed, [] if self.active is None else [self.active])
 
     def all(self) -> list[SegmentInfo]:
         return list(self)
