@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from broker.settings import BROKER_SETTINGS, without_effect
 from broker.settings.broker import ACL_SETTINGS, KEEP_DELETED
 from broker.settings.kept import configured_value
+from broker.settings.names import NODE_SETUP
 
 _ONLY_IN_KAFKA = re.compile(
     r"""(add\.partitions|alter\.log|client\.quota|config\.providers|confluent|control\.plane|controlled\.shutdown|controller|cordoned|delegation
@@ -33,12 +34,6 @@ _KEYS_INSTEAD = {
     "log.dirs": "data_dir",
     "node.id": "cluster.node_id",
 }
-_SETUP = {
-    *(name for name in _KEYS_INSTEAD if not name.endswith("listeners")),
-    *("process.roles", "controller.listener.names", "inter.broker.listener.name", "security.inter.broker.protocol"),
-    *ACL_SETTINGS,
-}
-"""What `cli.kafka_setup` and the authorizer read."""
 _PROTOCOLS = ("listeners", "advertised.listeners", "listener.security.protocol.map", "security.inter.broker.protocol")
 
 
@@ -49,7 +44,7 @@ def is_kafka_setting(name: str) -> bool:
 def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[str]:
     """For the valid settings in `given` that do not act as written."""
     if kafka_setup:
-        given = {name: text for name, text in given.items() if name not in _SETUP}
+        given = {name: text for name, text in given.items() if name not in NODE_SETUP + ACL_SETTINGS}
     yield from filter(None, (configured_value(BROKER_SETTINGS[name], text)[1] for name, text in given.items() if name in BROKER_SETTINGS))
     if unused := sorted([*without_effect(given, BROKER_SETTINGS), *(given.keys() - BROKER_SETTINGS.keys())]):
         names = (f"{name} (use {_KEYS_INSTEAD[name]})" if name in _KEYS_INSTEAD else name for name in unused)

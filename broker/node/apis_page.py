@@ -15,6 +15,8 @@ from types import ModuleType
 from broker.protocol.api_keys import APIS
 from broker.protocol.api_table import SERVED, ApiKey
 from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS, SettingDefinition
+from broker.settings.listeners import is_listener_setting
+from broker.settings.names import NODE_SETUP
 
 FILE = Path(__file__).resolve().parents[2] / "docs" / "kafka-apis.md"
 
@@ -110,6 +112,8 @@ def _settings(definitions: dict[str, SettingDefinition]) -> list[str]:
 def _acts(one: SettingDefinition) -> str:
     if one.ceiling is not None and not one.acts:
         return "only `false`"
+    if not one.acts and (one.name in NODE_SETUP or is_listener_setting(one.name)):
+        return "at the start, with [`kafka_setup`](kafka-setup.md)"
     return "yes" if one.acts else "not needed" if one.unneeded else "no"
 
 

@@ -6,6 +6,12 @@ import re
 
 from broker.settings.broker import BROKER_SETTINGS
 
+NODE_SETUP = (
+    *("node.id", "broker.id", "process.roles", "log.dir", "log.dirs", "controller.quorum.voters", "controller.quorum.bootstrap.servers"),
+    *("controller.listener.names", "inter.broker.listener.name", "security.inter.broker.protocol"),
+)
+"""With `kafka_setup`, they determine the node's id, directory, seeds and Raft port."""
+
 _LISTENER = re.compile(r"\Alistener\.name\.[^.]+\.")
 _PUBLIC = re.compile(r"ssl\.((key|trust)store\.type|principal\.mapping\.rules|enabled\.protocols|cipher\.suites|protocol)")
 
