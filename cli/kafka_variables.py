@@ -26,7 +26,7 @@ _BITNAMI_CLIENT_AUTH = re.compile(r"KAFKA_TLS_(?:(\w+)_)?CLIENT_AUTH")
 def kafka_variables(env: Mapping[str, str]) -> dict[str, str]:
     """The names of settings, by the variables in `env` that set them. Those of KAFKA_CFG_ come last, and win."""
     names = sorted(_candidates(env), key=lambda name: (name.startswith("KAFKA_CFG_"), name))
-    return {name: setting for name in names if (setting := _setting(name))}
+    return {name: setting for name in names if (setting := _setting(name.upper()))}
 
 
 def _candidates(env: Mapping[str, str]) -> list[str]:
@@ -48,7 +48,7 @@ def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data
             settings.put("kafka_setup", True, f"environment {next(iter(variables))}")
     found = dict(settings.properties)
     if variables and settings.values["kafka_setup"]:
-        found |= {name: (_value(settings, variable, env[variable]), f"environment {variable}") for variable, name in variables.items()}
+        found |= {name: (_value(settings, variable.upper(), env[variable]), f"environment {variable}") for variable, name in variables.items()}
         if others := sorted(set(_candidates(env)) - variables.keys()):
             settings.warnings.append(f"these variables are no settings of a Kafka broker, and have no effect: {', '.join(others)}")
     elif variables:

@@ -12,7 +12,7 @@ from broker.io.key_stores import check_not_jks
 from broker.settings.endpoints import parse_endpoints, protocol_of
 from broker.settings.listeners import build_listeners, is_listener_setting
 from cli.settings import Settings
-from raft.address import is_wildcard
+from raft.address import is_loopback, is_wildcard
 
 _LOGINS = "sasl.enabled.mechanisms"
 _KAFKA_VARIABLE = "environment KAFKA_"
@@ -31,9 +31,11 @@ def short_form_tls(settings: Settings) -> TlsConfig | None:
 def read_listeners(settings: Settings) -> None:
     """Fill `settings.listeners`, or add to its problems. `kafka_host` and `kafka_port` become those of the first open listener."""
     try:
-        if settings.number("shared_port"):  # the supervisor has decided
-            settings.listeners = msgspec.json.decode(settings.text("workers.listeners") or "[]", type=tuple[ListenerConfig, ...])
+        if settings.number("shared_port") and settings.text("workers.listeners"):  # the supervisor has decided
+            settings.listeners = msgspec.json.decode(settings.text("workers.listeners"), type=tuple[ListenerConfig, ...])
         elif settings.values["kafka_setup"] and _names_listeners(settings.kafka):
+            if settings.number("shared_port"):
+                raise ValueError("shared_port cannot be combined with listeners; remove shared_port, and set workers.count to share their ports")
             settings.listeners = tuple(_configured(settings))
             _check(settings)
     except (ValueError, msgspec.DecodeError) as error:
@@ -52,8 +54,11 @@ def _configured(settings: Settings) -> Iterator[ListenerConfig]:
         if settings.kafka_origins.get("advertised.listeners", "").startswith(_KAFKA_VARIABLE):  # as Kafka's images do
             given["listeners"] = ",".join(f"{one.name}://:{one.port}" for one in parse_endpoints(given, "advertised.listeners").values())
     host, advertised_host = settings.text("kafka_host"), settings.text("advertised_host")
-    for built in build_listeners(given, short_form_tls(settings), settings.warnings.append):
-        one = replace(built, host=built.host if is_wildcard(host) else host, advertised_host=built.advertised_host or advertised_host)
+    listeners = build_listeners(given, short_form_tls(settings), settings.warnings.append)
+    for built in listeners:
+        # Its address may be all that protects one of several listeners.
+        stays = is_wildcard(host) or (len(listeners) > 1 and not is_wildcard(built.host) and not is_loopback(host))
+        one = replace(built, host=built.host if stays else host, advertised_host=built.advertised_host or advertised_host)
         if one.position == 0:
             one = replace(
                 one,

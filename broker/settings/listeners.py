@@ -96,6 +96,9 @@ def _client_auth(listener: ListenerConfig, given: Given, default: str, warn: War
     if listener.mechanisms and not own and general not in ("", "none"):  # KIP-684
         warn(f"as in Kafka, {setting} does NOT apply to {listener.name}, which has logins; set listener.name.{listener.name.lower()}.{setting}")
         general = ""
+    if default == "required" and not own and general not in ("", default):
+        warn(f"{setting} is overridden by kafka_tls.client_ca_file; for an exception, set listener.name.{listener.name.lower()}.{setting}")
+        general = ""
     value = own or general or default
     if value not in ("none", "requested", "required"):
         raise ValueError(f"{setting} is {value!r}; write required, requested or none")

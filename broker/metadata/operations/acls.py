@@ -42,7 +42,7 @@ def cluster_settings(image: MetadataImage) -> Mapping[str, str]:
 
 def acls_are_enforced(image: MetadataImage, configured: Mapping[str, str] = _NO_SETTINGS) -> bool:
     """`configured`: the settings in the configuration of this node."""
-    return bool(cluster_settings(image).get(AUTHORIZER, configured.get(AUTHORIZER)))
+    return bool(cluster_settings(image).get(AUTHORIZER) or configured.get(AUTHORIZER))
 
 
 def super_users(settings: Mapping[str, str]) -> frozenset[str]:

@@ -151,3 +151,38 @@ def test_key_stores(tmp_path):
         context({"keystore.location": store})
     trusting = context({**inline, "client.auth": "required", "truststore.location": store, "truststore.password": "hush"})
     assert (trusting.cert_store_stats()["x509"], trusting.get_ca_certs()) == (1, [])  # not the chain of the key
+
+
+def test_kafka_host_does_not_expose_an_inside_listener():
+    def hosts(given, host):
+        return [one.host for one in loaded(given, kafka_host=host).listeners]
+
+    assert hosts(TWO, "10.0.0.5") == ["127.0.0.1", "10.0.0.5"]
+    assert hosts(TWO, "::1") == ["::1", "::1"]
+    assert hosts({"listeners": "PLAINTEXT://localhost:9092"}, "10.0.0.5") == ["10.0.0.5"]
+
+
+@pytest.mark.parametrize("value", ["none", "requested"])
+def test_client_ca_file_requires_certificates_unless_the_listener_is_excepted(value):
+    def requires(name):
+        keys = {"kafka_tls.cert_file": "node.pem", "kafka_tls.client_ca_file": "ca.pem"}
+        tls = loaded({"listeners": "SSL://:9092", name: value}, **keys).listeners[0].tls
+        return tls.checks_clients and not tls.stores.certificate_optional
+
+    assert requires("ssl.client.auth")
+    assert not requires("listener.name.ssl.ssl.client.auth")
+
+
+def test_shared_port_does_not_replace_the_listeners_by_an_open_port():
+    with pytest.raises(ConfigError, match="remove shared_port"):
+        loaded(TWO, shared_port=9000)
+
+
+def test_a_variable_may_name_its_listener_in_lower_case():
+    env = {"KAFKA_LISTENER_NAME_my_out_SSL_CLIENT_AUTH": "required", "KAFKA_SSL_TRUSTSTORE_LOCATION": "ca.pem"}
+    assert load({"kafka_setup": True}, env, None, TWO).listeners[1].tls.checks_clients
+
+
+def test_an_empty_authorizer_of_the_cluster_leaves_that_of_the_file_on():
+    config = node_config(loaded({"authorizer.class.name": "StandardAuthorizer"}))
+    assert restricts_clients(config, {}, MetadataImage(broker_configs={-1: {"authorizer.class.name": ""}}))
