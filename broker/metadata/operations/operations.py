@@ -25,6 +25,7 @@ from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions,
 from broker.metadata.operations.trash import EmptyTrash, RestoreTopic
 from broker.metadata.operations.users import AlterCredentials
 from broker.settings.broker import AUTHORIZER, KEEP_DELETED
+from broker.settings.names import is_for_listeners
 from raft.address import split_address
 from wal.entry import META_GROUP, GroupId
 
@@ -255,6 +256,8 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
             for key in sorted(updated):
                 if updated[key] != current.get(key):
                     settings.check_dynamic(key)
+                    if key in stored:
+                        _check_not_for_listeners(draft.image, key)
             if stored.get(LOGIN_SETTING, "") not in ("", current.get(LOGIN_SETTING)) and not draft.image.users:
                 raise KafkaError(
                     ErrorCode.INVALID_CONFIG, "There is no user yet, so nobody could log in. Create one first: kraft-ctl user create NAME"
@@ -300,6 +303,12 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
         if broker not in draft.image.brokers and broker not in draft.image.broker_configs:
             raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No broker with id {broker} found.")
         return broker
+
+
+def _check_not_for_listeners(image: MetadataImage, key: str) -> None:
+    """A stored trust store or list of users would seem to shut out clients who still get in."""
+    if key != LOGIN_SETTING and is_for_listeners(key) and any(broker.listeners for broker in image.brokers.values()):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key[:200]} is read only at the start; change it in the node's configuration, and restart it.")
 
 
 def _valid_for_topics(key: str, value: str) -> bool:
