@@ -62,7 +62,7 @@ def test_kraft_ctl_deletes_the_remaining_topics_after_a_refusal(cluster):
     ctl(cluster, "quota set controller_mutation_rate=2 --for-user ANONYMOUS")
     ctl(cluster, "topic delete a b --yes")
     ctl(cluster, "quota unset controller_mutation_rate --for-user ANONYMOUS")
-    assert not {"a", "b"} & {topic["name"] for topic in json.loads(ctl(cluster, "topic list"))}
+    assert not {"a", "b"} & {topic["topic"] for topic in json.loads(ctl(cluster, "topic list"))}
 
 
 @pytest.mark.parametrize(
