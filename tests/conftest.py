@@ -17,6 +17,7 @@ pytest_plugins = ["chronik.pytest_plugin"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 SLOW = (
+    "integration/test_transactions.py",
     "integration/test_chaos.py",
     "integration/test_programs.py",
     "integration/test_compaction.py",
@@ -24,8 +25,11 @@ SLOW = (
     "integration/test_joining.py",
     "integration/test_metadata_snapshots.py",
     "integration/test_lifecycle.py",
-    "integration/test_transactions.py",
     "integration/test_workers.py",
+    "integration/test_kraft_ctl.py",
+    "releases/test_releases.py",
+    "integration/test_command_lines.py",
+    "integration/test_live.py",
     "integration/test_forced_recovery.py",
     "packaging/test_install.py",
     "packaging/test_three_machines.py",
