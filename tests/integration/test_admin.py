@@ -175,14 +175,19 @@ def test_kafka_python_admin(kafka_admin: Any, cluster: ProcessCluster, admin: Ad
     assert partition["leader_id"] in cluster.nodes
     known = {one["replica_id"] for one in (*partition["current_voters"], *partition["observers"])}
     assert known == set(cluster.nodes)
-    sizes = {
-        (place["partition_index"], broker["broker"]): place["partition_size"]
-        for broker in kafka_admin.describe_log_dirs()
-        for directory in broker["log_dirs"]
-        for found in directory["topics"]
-        if (found.get("name") or found.get("topic")) == topic
-        for place in found["partitions"]
-    }
+
+    def replica_sizes() -> dict[tuple[int, int], int]:
+        return {
+            (place["partition_index"], broker["broker"]): place["partition_size"]
+            for broker in kafka_admin.describe_log_dirs()
+            for directory in broker["log_dirs"]
+            for found in directory["topics"]
+            if (found.get("name") or found.get("topic")) == topic
+            for place in found["partitions"]
+        }
+
+    wait_until("the records on the third replica, too", lambda: sum(size > 50_000 for size in replica_sizes().values()) == 3)
+    sizes = replica_sizes()
     assert set(sizes) == {(0, 2), (0, 3), (0, 4), (1, 3), (1, 4), (1, 1)}
     assert min(sizes[1, node] for node in (3, 4, 1)) > 50_000 > max(sizes[0, node] for node in (2, 3, 4))
     pages = kafka_admin.describe_topic_partitions([topic])
