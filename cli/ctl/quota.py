@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from broker.security.quotas import ALL_QUOTAS, CLIENT_ID, ENTITY_TYPES, FETCH, IP, PRODUCE, USER, Entity, Quotas, entity_of
 from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
 from client.values.size import read_size
+
+if TYPE_CHECKING:
+    from broker.security.quotas import Entity, Quotas
 
 app = typer.Typer(help="Manage quotas: how much each client may use.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -34,12 +36,14 @@ def list_quotas(session: Session, for_user: UserFlag = None, for_client: ClientF
 @command(app, "set")
 def set_quotas(
     session: Session,
-    values: Annotated[list[str], typer.Argument(help=f"NAME=VALUE, for each broker. Names: {', '.join(ALL_QUOTAS)}.", show_default=False)],
+    values: Annotated[list[str], typer.Argument(help="NAME=VALUE, for each broker.", show_default=False)],
     for_user: UserFlag = None,
     for_client: ClientFlag = None,
     for_ip: IpFlag = None,
 ) -> Answer:
     """Set quotas.
+
+    Names: producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate, connection_creation_rate.
 
     For example: kraft-ctl quota set producer_byte_rate=10MiB --for-user ann
     """
@@ -72,6 +76,8 @@ def unset(
 
 
 def _entity(user: str | None, client_id: str | None, ip: str | None, required: bool = True) -> Entity:
+    from broker.security.quotas import CLIENT_ID, IP, USER, entity_of
+
     names = {USER: user, CLIENT_ID: client_id, IP: ip}
     entity = entity_of((kind, None if name == DEFAULT else name) for kind, name in names.items() if name is not None)
     if (required and not entity) or (ip is not None and len(entity) > 1):
@@ -80,12 +86,16 @@ def _entity(user: str | None, client_id: str | None, ip: str | None, required: b
 
 
 def _name(name: str) -> str:
+    from broker.security.quotas import ALL_QUOTAS
+
     if name not in ALL_QUOTAS:
         raise usage(f"there is no quota {name!r}; known are {', '.join(ALL_QUOTAS)}")
     return name
 
 
 def _value(text: str) -> tuple[str, float]:
+    from broker.security.quotas import FETCH, PRODUCE
+
     name, _, value = text.partition("=")
     is_size = _name(name) in (PRODUCE, FETCH)
     try:
@@ -95,6 +105,8 @@ def _value(text: str) -> tuple[str, float]:
 
 
 def _answer(quotas: Quotas, *heading: str) -> Answer:
+    from broker.security.quotas import ENTITY_TYPES
+
     rows = []
     for entity in sorted(quotas, key=lambda entity: [(kind, name or "") for kind, name in reversed(entity)]):
         names = {kind: name or DEFAULT for kind, name in entity}

@@ -95,7 +95,7 @@ def test_headers_count_for_the_limits_of_memory(make: Any) -> None:
 def test_each_partition_is_first_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker fills its response in the order of the request. So busy partitions could hold back the others for ever."""
     offsets, client = {("a", 0): 0, ("a", 1): 0, ("b", 0): 0}, MagicMock(retry=lambda work: work())
-    client.broker().finish().error_code = 0
+    client.broker().finish().configure_mock(error_code=0, throttle_time_ms=0)
     monkeypatch.setattr("client.consumer.leaders", lambda *_: {1: list(offsets)})
     monkeypatch.setattr("client.consumer.selectors", MagicMock())
     fetcher = Fetcher(client)
