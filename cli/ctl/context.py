@@ -12,7 +12,6 @@ from cli.ctl.contexts import FIELDS, Contexts, addresses_of
 from cli.ctl.exits import reading
 from cli.ctl.output import table
 from client.values.path import read_path
-from client.values.secret import read_token
 
 COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
 
@@ -36,6 +35,8 @@ def set_context(
 
     An empty value removes what was stored.
     """
+    from client.values.secret import read_token
+
     contexts = Contexts()
     for key, text in (("servers", servers), ("admin", admin)):
         if text:

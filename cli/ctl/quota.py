@@ -8,7 +8,6 @@ import typer
 
 from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
-from client.values.size import read_size
 
 if TYPE_CHECKING:
     from broker.security.quotas import Entity, Quotas
@@ -95,6 +94,7 @@ def _name(name: str) -> str:
 
 def _value(text: str) -> tuple[str, float]:
     from broker.security.quotas import FETCH, PRODUCE
+    from client.values.size import read_size
 
     name, _, value = text.partition("=")
     is_size = _name(name) in (PRODUCE, FETCH)
