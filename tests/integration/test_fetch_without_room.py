@@ -22,20 +22,20 @@ import collections
 from broker.handlers import fetch
 from cli.main import main
 
-requests, handle, respond_empty = collections.Counter(), fetch.FetchHandler.handle, fetch.FetchHandler._respond_empty
+requests, handle, empty = collections.Counter(), fetch.FetchHandler.handle, fetch.FetchHandler._empty
 
 def counted(self, request):
     requests[request.connection] += 1
     fetch.FetchHandler._has_room = lambda *_: requests[request.connection] % 2 == 0
     handle(self, request)
 
-def logged(self, request, context):
+def logged(self, request, context, throttle_ms):
     print("no room:", "incremental" if context.incremental else "full", flush=True)
-    respond_empty(self, request, context)
+    return empty(self, request, context, throttle_ms)
 
 fetch.OPEN_BYTES = 1
 fetch.FetchHandler.handle = counted
-fetch.FetchHandler._respond_empty = logged
+fetch.FetchHandler._empty = logged
 main()
 """
 Found = list[tuple[int, int]]
