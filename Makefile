@@ -26,22 +26,22 @@ compiled: $(STAMP)
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 
-# Runs the tests with the given marks. Those with real nodes have processes of their own, because their clients leave threads behind. They mostly
-# wait, so three of them run on two cores.
+# Runs the tests with the given marks. Those with real nodes have processes of their own, because their clients leave threads behind. The second
+# argument says how many: the quick tests mostly wait, but each slow one keeps a core busy, and starved nodes lose their leaders.
 WITH_NODES := tests/integration tests/packaging tests/releases tests/testing
 PARALLEL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 define run_tests
 $(PARALLEL) -n 2 -m '$(1)' $(addprefix --ignore=,$(WITH_NODES))
-$(PARALLEL) -n 3 -m '$(1)' $(WITH_NODES)
+$(PARALLEL) -n $(2) -m '$(1)' $(WITH_NODES)
 endef
 
 # Every layer, and real clusters of three nodes.
 test: $(STAMP)
-	$(call run_tests,not slow and not long)
+	$(call run_tests,not slow and not long,3)
 
 # What `make test` leaves out: many seeds of the simulator, most kills and restarts of real nodes, the wheel.
 test-slow: $(STAMP)
-	$(call run_tests,slow and not long)
+	$(call run_tests,slow and not long,2)
 
 # Nodes are restarted, added, removed, killed and upgraded while clients work.
 test-long: $(STAMP)
