@@ -99,7 +99,8 @@ def test_a_node_survives_thousands_of_malformed_frames(single: ProcessCluster) -
 def test_a_replica_with_a_damaged_segment_does_not_serve_it(tmp_path: Path) -> None:
     """A byte is flipped while a node is down. The node restarts as the preferred leader, and must not return the damaged record."""
     values = [b"%06d" % n + b"v" * 10_000 for n in range(300)]
-    with ProcessCluster(tmp_path) as cluster:
+    # The log only counts elections if there are many at once, as when a consumer creates the 50 partitions of the offsets.
+    with ProcessCluster(tmp_path, environment={"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1"}) as cluster:
         topic = make_topic(cluster, "damage")
         leader = cluster.nodes[cluster.wait_leader(topic)]
         produce(producer_of(cluster), topic, values)
