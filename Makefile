@@ -22,7 +22,7 @@ setup: $(STAMP)
 compiled: $(STAMP)
 	$(BIN)/python -m tests.packaging.build
 
-# Installs only the broker, and the client that the README uses.
+# Installs only the broker, and one client for first steps.
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 

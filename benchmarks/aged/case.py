@@ -1,9 +1,7 @@
-"""What a case of the benchmark returns. A case is a module `case_<name>.py` with a function `run(directory, scale)` that yields `Row`s."""
+"""Results of the benchmark. A case is a module `case_<name>.py` with a function `run(directory, scale)` that yields `Row`s."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from typing import NamedTuple
 
 
@@ -14,13 +12,3 @@ class Row(NamedTuple):
     young: float
     aged: float
     unit: str = "CPU ms"
-
-
-def cpu_ms(work: Callable[[], object], repeats: int = 5) -> float:
-    """The least CPU time of `repeats` runs of `work` in this process."""
-    found = []
-    for _ in range(repeats):
-        started = time.process_time()
-        work()
-        found.append(time.process_time() - started)
-    return 1000 * min(found)
