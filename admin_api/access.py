@@ -229,7 +229,7 @@ class Gate:
             return
         allowed = await self.logins().allows(caller.user, caller.host, rule.operation)
         if allowed is None and rule.guarded is not Guarded.ON_REQUEST:  # without ACLs, every Kafka client can create users
-            raise Refused("forbidden", "users may do this only if ACLs are enforced", "send admin.token, or switch ACLs on (docs/acls.md)")
+            raise Refused("forbidden", "users may do this only if ACLs are enforced", "send admin.token, or switch ACLs on (docs/guides/acls.md)")
         if allowed is False:
             reason = f"ACLs do not allow User:{caller.user} to perform {rule.operation.name} on the cluster"
             raise Refused("forbidden", reason, f"grant it with `kraft-ctl acl add USER --operation {rule.operation.name.lower()} --cluster`")

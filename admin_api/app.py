@@ -194,7 +194,7 @@ def _add_errors(app: FastAPI) -> None:
     async def invalid(request: Request, problem: Exception) -> Response:
         found = problem.errors() if isinstance(problem, RequestValidationError) else []
         text = "; ".join(f"{'.'.join(map(str, one['loc'][1:])) or 'body'}: {one['msg']}" for one in found[:5])
-        return error(422, "invalid_request", text, "send a JSON object as in docs/admin-api.md")
+        return error(422, "invalid_request", text, "send a JSON object as in docs/reference/admin-api.md")
 
     async def refused(request: Request, problem: Exception) -> Response:
         if not isinstance(problem, Refused):

@@ -1,4 +1,4 @@
-"""Routes that change something, and those that show what they change. `tasks` has long work. See docs/admin-api.md."""
+"""Routes that change something, and those that show what they change. `tasks` has long work. See docs/reference/admin-api.md."""
 
 from __future__ import annotations
 

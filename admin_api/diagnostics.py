@@ -1,4 +1,4 @@
-"""Routes for consumer lag, request traces and CPU profiles. See docs/admin-api.md."""
+"""Routes for consumer lag, request traces and CPU profiles. See docs/reference/admin-api.md."""
 
 from __future__ import annotations
 

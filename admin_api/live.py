@@ -53,7 +53,7 @@ class LiveFeed:
             protocol = self._view.node_info()["security_protocol"]
             if protocol.endswith("SSL") and self._config.live_tls is None:
                 reason = "Kafka clients need TLS here, and the live feed is not configured for it"
-                raise Refused("not_supported", reason, "set kafka_tls.live_ca_file; see docs/live-feed.md")
+                raise Refused("not_supported", reason, "set kafka_tls.live_ca_file; see docs/guides/live-feed.md")
             if len(self._tasks) >= WAITING_MAX:
                 raise Refused("busy", f"{WAITING_MAX} connections are being opened", "try again, or use another node")
         except Refused as refused:

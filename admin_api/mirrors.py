@@ -1,4 +1,4 @@
-"""Routes for mirrors (docs/mirrors.md). No response contains the login for the source."""
+"""Routes for mirrors (docs/guides/mirrors.md). No response contains the login for the source."""
 
 from __future__ import annotations
 

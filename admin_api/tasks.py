@@ -1,4 +1,4 @@
-"""Routes of long work: moving partitions, emptying and restarting nodes, progress. See docs/admin-api.md."""
+"""Routes of long work: moving partitions, emptying and restarting nodes, progress. See docs/reference/admin-api.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Routes for the users of the cluster. Passwords never get here: the client makes the keys that are stored (docs/logins.md)."""
+"""Routes for the users of the cluster. Passwords never get here: the client makes the keys that are stored (docs/guides/logins.md)."""
 
 from __future__ import annotations
 

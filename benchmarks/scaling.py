@@ -1,6 +1,6 @@
 """`python -m benchmarks.scaling`: produce and fetch rates of 1, 2, 4 and 8 brokers, each limited to the same small share of a core.
 
-It shows whether the workers of a node (docs/workers.md) slow each other down, on a machine with fewer cores than workers.
+It shows whether the workers of a node (docs/operations/workers.md) slow each other down, on a machine with fewer cores than workers.
 The partitions have one replica, because one broker cannot hold more. Needs root and control groups with a CPU limit.
 
 A single broker, in a cluster of its own, is measured at the same time as the others. So both get cores of the same speed, which on a shared

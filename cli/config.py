@@ -129,7 +129,7 @@ def _read_advertised_host(settings: Settings) -> None:
     elif found.port not in (0, settings.number("advertised_port")):
         settings.warnings.append(f"the port in {name} is ignored, because advertised_port is set")
     if found.tls or "sasl" in found.scheme:
-        settings.warnings.append(f"{found.scheme.upper()}:// in {name} turns on neither TLS nor logins; see docs/security.md")
+        settings.warnings.append(f"{found.scheme.upper()}:// in {name} turns on neither TLS nor logins; see docs/guides/security.md")
 
 
 def _keep_within_limits(settings: Settings) -> None:

@@ -44,7 +44,7 @@ def take_file(settings: Settings, path: Path) -> None:
         _take_properties(settings, path, text)
         return
     if name:
-        advice = 'end its name with .properties, or write such settings under [kafka], as in "num.partitions" = 3 (docs/configuration.md)'
+        advice = 'end its name with .properties, or write such settings under [kafka], as in "num.partitions" = 3 (docs/reference/configuration.md)'
         raise ConfigError([f"{path} sets {name} like a server.properties file of Kafka; {advice}"])
     try:
         document = tomllib.loads(text)

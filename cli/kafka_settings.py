@@ -53,10 +53,10 @@ def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[st
         yield f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(names)}"
     if ignored := [name for name in ACL_SETTINGS if name in given]:
         text = f"{', '.join(ignored)}: no effect in this configuration. Set kafka_setup = true, or use `kraft-ctl config set broker all`"
-        yield f"{text} (docs/acls.md)"
+        yield f"{text} (docs/guides/acls.md)"
     if KEEP_DELETED in given:
         text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `kraft-ctl config set broker all`"
-        yield f"{text} (docs/kraft-ctl.md)"
+        yield f"{text} (docs/reference/kraft-ctl.md)"
 
 
 def protection_warnings(given: Mapping[str, str], tls: bool, client_certificates: bool, logins: bool) -> Iterator[str]:
@@ -68,8 +68,9 @@ def protection_warnings(given: Mapping[str, str], tls: bool, client_certificates
         return [name for name, text in given.items() if word in protocols.get(name, "") or (word in name.split(".") and text not in ("", "none"))]
 
     if not tls and (names := asking("ssl")):
-        yield f"connections of clients are NOT encrypted, in spite of {', '.join(names)}; set kafka_tls.cert_file (docs/tls.md)"
+        yield f"connections of clients are NOT encrypted, in spite of {', '.join(names)}; set kafka_tls.cert_file (docs/guides/tls.md)"
     if not client_certificates and any(name.endswith("ssl.client.auth") and text == "required" for name, text in given.items()):
-        yield "clients need NO certificate, in spite of ssl.client.auth; set kafka_tls.client_ca_file (docs/tls.md)"
+        yield "clients need NO certificate, in spite of ssl.client.auth; set kafka_tls.client_ca_file (docs/guides/tls.md)"
     if not logins and (names := asking("sasl")):
-        yield f"this configuration requires NO login, in spite of {', '.join(names)}; set sasl.enabled.mechanisms under [kafka] (docs/logins.md)"
+        advice = "set sasl.enabled.mechanisms under [kafka] (docs/guides/logins.md)"
+        yield f"this configuration requires NO login, in spite of {', '.join(names)}; {advice}"

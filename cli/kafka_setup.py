@@ -59,7 +59,7 @@ def _take_cluster(settings: Settings) -> None:
     if items(given.get("process.roles", "")) == ["controller"]:
         raise ValueError(
             "process.roles=controller is not possible, because every node is also a broker; leave this node out, "
-            f"and name the brokers in {_VOTERS} (docs/kafka-setup.md)"
+            f"and name the brokers in {_VOTERS} (docs/guides/kafka-setup.md)"
         )
     if voters := items(given.get(_VOTERS, "")):
         settings.derive("cluster.seed_nodes", voters, _VOTERS)
@@ -118,6 +118,6 @@ def _check_protection(settings: Settings, secured: list[str]) -> None:
         settings.put("workers.node_tls", msgspec.json.encode(tls).decode(), f"listener {secured[0]}")
         return
     if settings.given("cluster.enabled") or not all(_is_own(settings, seed) for seed in _seeds(settings)):
-        raise ValueError(f"{why}; change that, or set {', '.join(NODE_TLS_KEYS)} (docs/kafka-setup.md)")
+        raise ValueError(f"{why}; change that, or set {', '.join(NODE_TLS_KEYS)} (docs/guides/kafka-setup.md)")
     settings.put("cluster.enabled", False, f"listener {secured[0]}")
     settings.warnings.append(f"the Raft port stays closed, and no other node can join: {why}")

@@ -55,7 +55,9 @@ def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data
             settings.warnings.append(f"these variables are no settings of a Kafka broker, and have no effect: {', '.join(others)}")
     elif variables:
         why = "kafka_setup is false" if settings.given("kafka_setup") else "this node has data and has never obeyed such variables"
-        settings.warnings.append(f"{', '.join(variables)}: ignored, because {why}; to obey them, set CHRONIK_KAFKA_SETUP=true (docs/kafka-setup.md)")
+        settings.warnings.append(
+            f"{', '.join(variables)}: ignored, because {why}; to obey them, set CHRONIK_KAFKA_SETUP=true (docs/guides/kafka-setup.md)"
+        )
     own = {_without_unit(name) for name in settings.kafka | settings.only_in_kafka}
     for name, (text, origin) in found.items():
         if _without_unit(name) in own:

@@ -152,7 +152,7 @@ def prepare_directory(config: NodeConfig) -> None:
 def check_not_kafkas(directory: Path) -> None:
     if kafka_directories.has_kafka_logs(directory):
         text = f"{directory} holds the logs of Apache Kafka, whose format is not read, and is left untouched"
-        raise StartError(Exit.DATA_DIRECTORY, f"{text}; choose an empty directory with log.dirs or --data-dir (docs/kafka-setup.md)")
+        raise StartError(Exit.DATA_DIRECTORY, f"{text}; choose an empty directory with log.dirs or --data-dir (docs/guides/kafka-setup.md)")
 
 
 def check_directory(directory: Path) -> None:

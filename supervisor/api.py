@@ -109,7 +109,7 @@ def create_app(supervisor: Supervisor, config: AdminConfig, local: LocalToken | 
 
     @app.exception_handler(ChangeError)
     async def refused(_: Request, reason: ChangeError) -> Response:
-        return error(409, reason.code, str(reason), "see /stats and docs/workers.md")
+        return error(409, reason.code, str(reason), "see /stats and docs/operations/workers.md")
 
     users = WorkerUsers(supervisor)
     app.add_middleware(Guard, gate=Gate(config, shared(_Security(supervisor).ask), lambda: users, local), routes=app.routes)

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.comparison`: Chronik beside a warm Apache Kafka. docs/performance.md has the method.
+"""`python -m benchmarks.comparison`: Chronik beside a warm Apache Kafka. docs/reference/performance.md has the method.
 
 Prints progress to standard error, and Markdown tables to standard output. Needs Linux, a JDK, Maven and kcat.
 """

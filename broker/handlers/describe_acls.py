@@ -45,7 +45,7 @@ def _resource_of(acl: Acl) -> tuple[int, int, str]:
 def check_active(services: Services) -> None:
     """Raise KafkaError unless ACLs are enforced. Clients that manage them rely on this."""
     if not services.authorizer.active:
-        text = "No Authorizer is configured. To enforce ACLs, set authorizer.class.name and super.users for all brokers (docs/acls.md)."
+        text = "No Authorizer is configured. To enforce ACLs, set authorizer.class.name and super.users for all brokers (docs/guides/acls.md)."
         raise KafkaError(ErrorCode.SECURITY_DISABLED, text)
 
 

@@ -1,4 +1,4 @@
-"""The audit log of this process: who changed or was refused what, one JSON line each (docs/audit-log.md).
+"""The audit log of this process: who changed or was refused what, one JSON line each (docs/guides/audit-log.md).
 
 Like `logging`, it is set up once and called from anywhere. A thread writes the file, so callers never wait for a disk. Anybody can cause refusals,
 so equal ones are counted, and their number is limited; they cannot take the place of changes in the queue.

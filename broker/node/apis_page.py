@@ -1,4 +1,4 @@
-"""`python -m broker.node.apis_page [--check]`: write docs/kafka-apis.md, or check that it is up to date (exit status 1 if not).
+"""`python -m broker.node.apis_page [--check]`: write docs/reference/kafka-apis.md, or check that it is up to date (exit status 1 if not).
 
 The page is generated from the registered handlers, their module docstrings and the definitions of the settings.
 """
@@ -19,7 +19,7 @@ from broker.settings.groups import GROUP_SETTINGS
 from broker.settings.listeners import is_listener_setting
 from broker.settings.names import NODE_SETUP
 
-FILE = Path(__file__).resolve().parents[2] / "docs" / "kafka-apis.md"
+FILE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "kafka-apis.md"
 
 _INTERNAL = "used between Kafka's own nodes; here nodes use Raft over gRPC"
 
@@ -28,7 +28,9 @@ _HISTORY = re.compile(r"\. (?=v\d)")
 
 REASONS: dict[int, str] = {
     **dict.fromkeys((4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82, 83, 84, 85, 86, 87), _INTERNAL),
-    **dict.fromkeys((80, 81), "the cluster chooses the voters of the metadata itself, and would undo the change ([membership.md](membership.md))"),
+    **dict.fromkeys(
+        (80, 81), "the cluster chooses the voters of the metadata itself, and would undo the change ([membership.md](../operations/membership.md))"
+    ),
     94: "no node is only a controller; UnregisterBroker removes both roles",
 }
 
@@ -45,7 +47,7 @@ def render() -> str:
         "The versions are those of Apache Kafka 4.4.0. InitProducerId 6 (two-phase commit) is unstable there, and advertised by neither.",
         "",
         "## Served",
-        "The last column shows the rights that a user needs when ACLs are enforced ([acls.md](acls.md)).",
+        "The last column shows the rights that a user needs when ACLs are enforced ([acls.md](../guides/acls.md)).",
         "",
         "| key | API | versions | flexible from | what it does | needs |",
         "|---|---|---|---|---|---|",
@@ -108,7 +110,7 @@ def _acts(one: SettingDefinition) -> str:
     if one.ceiling is not None and not one.acts:
         return "only `false`"
     if not one.acts and (one.name in NODE_SETUP or is_listener_setting(one.name)):
-        return "at the start, with [`kafka_setup`](kafka-setup.md)"
+        return "at the start, with [`kafka_setup`](../guides/kafka-setup.md)"
     return "yes" if one.acts else "not needed" if one.unneeded else "no"
 
 

@@ -1,4 +1,4 @@
-"""Enforces the quotas of clients on this broker (docs/quotas.md). Runs on the loop thread.
+"""Enforces the quotas of clients on this broker (docs/guides/quotas.md). Runs on the loop thread.
 
 A client above its quota gets its response at once, with the time to wait; its connection is not read for that time (KIP-219). While the cluster has
 no quotas, requests do not get here.

@@ -29,7 +29,7 @@ _BUILT_IN = re.compile(r"org\.apache\.kafka\.[\w.]+\.(Default|Broker)JwtValidato
 def issuer_of(given: Mapping[str, str], ca_file: str, warn: Callable[[str], None]) -> Issuer:
     """`ca_file`: unless `sasl.jaas.config` names one. Raises ValueError if tokens could not be checked completely."""
     if missing := [name for name in (JWKS_URL, ISSUER, AUDIENCE) if not items(given.get(name, ""))]:
-        raise ValueError(f"OAUTHBEARER always checks signature, issuer and audience; set {', '.join(missing)} (docs/logins.md)")
+        raise ValueError(f"OAUTHBEARER always checks signature, issuer and audience; set {', '.join(missing)} (docs/guides/logins.md)")
     if given.get(VALIDATOR) and not _BUILT_IN.fullmatch(given[VALIDATOR]):
         raise ValueError(f"{VALIDATOR} names a Java class, which cannot run here; remove the setting if you can do without it")
     _check_url(given[JWKS_URL], warn)

@@ -54,7 +54,7 @@ def _substitute(name: str, value: SettingValue) -> tuple[SettingValue, str] | No
             text = f"names a mechanism that is not implemented. Clients must log in with {' or '.join(usable)}"
             if OAUTHBEARER in names:
                 text += f" ({OAUTHBEARER} needs the section [oauth])"
-            return usable, f"{text}; remove the setting if they need not (docs/logins.md)"
+            return usable, f"{text}; remove the setting if they need not (docs/guides/logins.md)"
         case "connection.failed.authentication.delay.ms", int(delay_ms) if delay_ms > 0:
             return 60_000, "is too long, so 60000 is used"
     return None

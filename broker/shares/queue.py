@@ -159,7 +159,9 @@ class Queue:
         room = min(self._owner.room(self), RUNS_PER_TURN // 2)
         if room <= 0:
             self._blocked = True
-            text = "share group %r gets no new records of %s-%d: too many are delayed or wait for the dead-letter topic (docs/queues.md#limits)"
+            text = (
+                "share group %r gets no new records of %s-%d: too many are delayed or wait for the dead-letter topic (docs/guides/queues.md#limits)"
+            )
             self._context.warn(text, self.group, partition.topic, partition.index)
             return 0
         window = loader.new

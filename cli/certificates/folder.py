@@ -1,4 +1,4 @@
-"""The folder with the certificates of one cluster (docs/tls.md). Functions return the lines to print, and raise ValueError or OSError.
+"""The folder with the certificates of one cluster (docs/guides/tls.md). Functions return the lines to print, and raise ValueError or OSError.
 
 Nodes and clients have an authority each, because whoever has a certificate of the nodes' authority can join the cluster.
 """

@@ -209,7 +209,7 @@ def _bytes(text: str | None) -> bytes | None:
 def _key_of(api: str) -> int:
     names = {info.name: key for key, info in APIS.items()}
     if api not in names:
-        raise ClusterError(f"unknown API {api!r}{nearest(api, names)}; docs/kafka-apis.md lists all APIs")
+        raise ClusterError(f"unknown API {api!r}{nearest(api, names)}; docs/reference/kafka-apis.md lists all APIs")
     return names[api]
 
 

@@ -1,4 +1,7 @@
-"""Filters of the live feed: conditions on key, value, headers and fields of JSON values, as in `key=user-7 $.total>100`. See docs/live-feed.md."""
+"""Filters of the live feed: conditions on key, value, headers and fields of JSON values, as in `key=user-7 $.total>100`.
+
+See docs/guides/live-feed.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One WebSocket client of the live feed: its requests and the answers. docs/live-feed.md describes the messages."""
+"""One WebSocket client of the live feed: its requests and the answers. docs/guides/live-feed.md describes the messages."""
 
 from __future__ import annotations
 

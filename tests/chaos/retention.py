@@ -1,6 +1,7 @@
 """`python -m tests.chaos.retention --seconds 240`: a steady load on small logs that delete all the time, with a kill -9 now and then.
 
-Measures the disk use of the topic and the memory of each node every half second. The disk use must stay below the limit in `docs/retention.md`.
+Measures the disk use of the topic and the memory of each node every half second.
+The disk use must stay below the limit in `docs/guides/retention.md`.
 Memory must not grow: its highest value in the last third of the run may exceed that of the second third only by GROWTH_BYTES. At the end a new
 consumer reads what is left: offsets without gaps, and at each offset the record that was acknowledged there.
 

@@ -54,7 +54,7 @@ def test_the_page_of_keys_is_up_to_date(compare):
         section, _, name = key.name.rpartition(".")
         meaning = key.doc + (f" Also {quoted(key.env)}." if key.env else "")
         sections.setdefault(f"`[{section}]`" if section else "Top level", []).append((f"`{name}`", shown(key, key.default), allowed(key), meaning))
-    compare(DOCS / "configuration-keys.md", ("key", "default", "values", "meaning"), sections)
+    compare(DOCS / "reference" / "configuration-keys.md", ("key", "default", "values", "meaning"), sections)
 
 
 def metric_rows(module, families):
@@ -76,4 +76,4 @@ def test_the_page_of_metrics_is_up_to_date(compare, node):  # noqa: F811
         "Supervisor": metric_rows(stats, stats.families(supervisor)),
         "Names of kafka_exporter": metric_rows(kafka_exporter, kafka_exporter.families(member, node.image, 1, is_controller=True)),
     }
-    compare(DOCS / "metrics.md", ("metric", "type", "labels", "meaning"), sections)
+    compare(DOCS / "reference" / "metrics.md", ("metric", "type", "labels", "meaning"), sections)

@@ -233,7 +233,7 @@ def test_acls_outlive_a_restart(cluster: Cluster, admin: AdminClient) -> None:
 
 
 def test_a_cluster_with_clients_can_change_without_an_interruption(tmp_path: Path) -> None:
-    """The commands of docs/acls.md."""
+    """The commands of docs/guides/acls.md."""
     with ProcessCluster(tmp_path, 1) as cluster:
         node = cluster.nodes[1]
         for user in ("admin", "ann"):

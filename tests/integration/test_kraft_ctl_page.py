@@ -1,4 +1,4 @@
-"""Runs every command of docs/kraft-ctl.md, in its order, on a real cluster of four nodes."""
+"""Runs every command of docs/reference/kraft-ctl.md, in its order, on a real cluster of four nodes."""
 
 from __future__ import annotations
 
@@ -72,5 +72,5 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
 
         scenes = {"stop": stop, "produce ada": produce, "produce nothing": lambda _: producing.clear()}
         rewrite = request.config.getoption("--rewrite-golden", default=False)
-        runner(cluster, tmp_path, scenes, rewrite, installed=False).run(ROOT / "docs" / "kraft-ctl.md")
+        runner(cluster, tmp_path, scenes, rewrite, installed=False).run(ROOT / "docs" / "reference" / "kraft-ctl.md")
         assert cluster.surprises() == []

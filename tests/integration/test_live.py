@@ -19,7 +19,7 @@ from websockets.sync.client import ClientConnection, connect
 from tests.integration.support import make_topic, produce, producer_of
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 
-PAGE = (ROOT / "docs" / "live-feed.md").read_text()
+PAGE = (ROOT / "docs" / "guides" / "live-feed.md").read_text()
 MEBIBYTE = 1 << 20
 
 

@@ -1,4 +1,4 @@
-"""Mirrors between real nodes: the commands of docs/moving-from-kafka.md, and a source with TLS, logins and ACLs."""
+"""Mirrors between real nodes: the commands of docs/guides/moving-from-kafka.md, and a source with TLS, logins and ACLs."""
 
 import gzip
 import json
@@ -35,7 +35,9 @@ def test_the_page_about_moving(tmp_path, request):
         ctl(source, "topic create _schemas --config cleanup.policy=compact")
         ctl(source, "produce orders --partition 0", "espresso\nlatte\ncortado\n")
         ctl(source, "group reset billing --topic orders --to-offset 2")
-        Moving(target, tmp_path, {}, request.config.getoption("--rewrite-golden", default=False)).run(ROOT / "docs" / "moving-from-kafka.md")
+        Moving(target, tmp_path, {}, request.config.getoption("--rewrite-golden", default=False)).run(
+            ROOT / "docs" / "guides" / "moving-from-kafka.md"
+        )
         assert "the source is this cluster" in ctl(target, f"mirror create self --from {target.bootstrap}", code=2)
         assert "another topic of that name" in ctl(target, f"mirror create again --from {source.bootstrap} --dry-run")
         assert "no regular expression" in ctl(target, f"mirror create again --from {source.bootstrap} --topics *", code=2)

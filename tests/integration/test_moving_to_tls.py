@@ -1,4 +1,4 @@
-"""The steps of docs/listeners.md, while clients write."""
+"""The steps of docs/guides/listeners.md, while clients write."""
 
 import pytest
 from confluent_kafka import Producer

@@ -164,4 +164,4 @@ def test_the_commands_of_the_page(tmp_path, request):
 
     with ProcessCluster(tmp_path / "chronik-dev", 1, {"CHRONIK_SCHEMA_REGISTRY_PORT": str(port)}) as cluster:
         rewrite = request.config.getoption("--rewrite-golden", default=False)
-        RegistryRunner(cluster, tmp_path, {}, rewrite, installed=False).run(ROOT / "docs" / "schema-registry.md")
+        RegistryRunner(cluster, tmp_path, {}, rewrite, installed=False).run(ROOT / "docs" / "guides" / "schema-registry.md")

@@ -1,4 +1,4 @@
-"""Runs docs/security.md: from nothing to a secured cluster of three nodes."""
+"""Runs docs/guides/security.md: from nothing to a secured cluster of three nodes."""
 
 import re
 import subprocess
@@ -8,7 +8,7 @@ import pytest
 from tests.integration.pages import Runner
 from tests.processes import ROOT, ProcessCluster
 
-PAGE = ROOT / "docs/security.md"
+PAGE = ROOT / "docs/guides/security.md"
 
 
 class Machines(Runner):

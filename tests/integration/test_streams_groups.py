@@ -41,7 +41,7 @@ def test_tasks_and_lag_are_shown(kafka, capsys):
     assert (found["type"], found["state"], kafka.lag("shop"), kafka.committed("shop", "orders")) == ("streams", "Stable", 2, {0: 1})
     assert [(row["topic"], row["member"]) for row in found["partitions"]] == [("orders", "m"), ("returns", "m"), ("returns", "m")]
 
-    example = (ROOT / "docs" / "streams-groups.md").read_text().split("```python")[1].split("```")[0]
+    example = (ROOT / "docs" / "guides" / "streams-groups.md").read_text().split("```python")[1].split("```")[0]
     exec(example.replace("localhost:9092", kafka.bootstrap_servers), {})
     assert capsys.readouterr().out == "orders 0 1\n"
 

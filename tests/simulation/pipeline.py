@@ -156,7 +156,7 @@ class Worker(Client):
 
         def commit(node: SimNode, done: Callable[[ErrorCode], None]) -> None:
             if not producer.bumps and self.commits != number and producer.id == epoch:
-                return  # without KIP-890, this late request could become part of the next transaction (docs/transactions.md)
+                return  # without KIP-890, this late request could become part of the next transaction (docs/guides/transactions.md)
             newest = generations.newest[group]
 
             def reply(answer: Any) -> None:

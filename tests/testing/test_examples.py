@@ -1,4 +1,4 @@
-"""Runs the examples of docs/testing.md in a foreign project, which has its own `cli` and `broker` packages and no conftest.py.
+"""Runs the examples of docs/guides/testing.md in a foreign project, which has its own `cli` and `broker` packages and no conftest.py.
 
 The project sees Chronik as installed: the package `chronik`, with the broker's packages below it, and the entry point of the pytest plugin.
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "testing.md").read_text()
+PAGE = (ROOT / "docs" / "guides" / "testing.md").read_text()
 EXAMPLES = dict(re.findall(r"```python\n# (test_\w+\.py)\n(.*?)```", PAGE, re.DOTALL))
 PACKAGES = ("admin_api", "broker", "cli", "client", "gateway", "raft", "supervisor", "wal")
 

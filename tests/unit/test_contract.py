@@ -1,4 +1,4 @@
-"""docs/contract.md names tests that exist."""
+"""docs/reference/contract.md names tests that exist."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "contract.md").read_text()
+PAGE = (ROOT / "docs" / "reference" / "contract.md").read_text()
 TESTS = sorted(set(re.findall(r"`([\w/]+)::(\w*)`", PAGE)))
 
 

@@ -49,7 +49,7 @@ def test_metrics_that_rules_and_dashboard_name_are_in_the_source() -> None:
 
 def test_problem_codes_of_the_rules_exist() -> None:
     codes = re.findall(r'code="(\w+)"', RULES.read_text())
-    documented = (ROOT / "docs" / "admin-api.md").read_text()
+    documented = (ROOT / "docs" / "reference" / "admin-api.md").read_text()
     assert codes and [code for code in codes if f"`{code}`" not in documented] == []
 
 

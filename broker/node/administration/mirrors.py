@@ -32,7 +32,7 @@ from raft.address import split_address
 Json = Mapping[str, Any]
 
 CHANGE_TIMEOUT_MS = 30_000
-_SEE_PAGE = "see docs/mirrors.md"
+_SEE_PAGE = "see docs/guides/mirrors.md"
 _CODES = {
     ErrorCode.UNSUPPORTED_VERSION: ("older_version", "see docs/operations/upgrade.md"),
     ErrorCode.REQUEST_TIMED_OUT: ("timeout", "see kraft-ctl mirror list before you try again"),
@@ -103,7 +103,7 @@ class MirrorRequests:
             if not plan.topics and not plan.refused:
                 found["notes"].append("no topic of the source matches yet; --topics is a regular expression for the whole name")
             if mirror.acls and not acls_are_enforced(image, self._base.config.kafka):
-                found["notes"].append("ACLs are copied, but not enforced here; see docs/acls.md")
+                found["notes"].append("ACLs are copied, but not enforced here; see docs/guides/acls.md")
             if not dry_run:
                 mirror = msgspec.structs.replace(mirror, cluster_id=source.cluster_id)
                 await context.controller.submit(CreateMirror(mirror), CHANGE_TIMEOUT_MS)

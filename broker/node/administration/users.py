@@ -56,5 +56,5 @@ class Users:
                 if item.error:
                     raise KafkaError(ErrorCode(item.error), item.message or "")
         except KafkaError as error:
-            code, hint = _CODES.get(error.code, ("invalid_request", "see docs/logins.md"))
+            code, hint = _CODES.get(error.code, ("invalid_request", "see docs/guides/logins.md"))
             raise Refused(code, error.message, hint) from error

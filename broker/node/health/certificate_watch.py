@@ -89,5 +89,5 @@ class CertificateWatch:
             if one.end_ms and wall_ms >= one.warn_ms:
                 reason = f"{one.name} {'expires' if wall_ms < one.end_ms else 'expired'} at {utc(one.end_ms)}; after that, new connections fail"
                 action = "renew it" if one.reloaded else "renew it, and restart the node"
-                found.append(Problem("certificate_expiring", DEGRADED, reason, f"{action} (docs/tls.md)", self._node_id))
+                found.append(Problem("certificate_expiring", DEGRADED, reason, f"{action} (docs/guides/tls.md)", self._node_id))
         return found

@@ -34,11 +34,11 @@ def open_ports(config: NodeConfig, settings: Mapping[str, object], image: Metada
     if config.cluster_enabled and config.network.tls is None and not _is_loopback(config.raft_host):
         found.append(
             f"Kafka clients are restricted, but whoever reaches the Raft port {config.raft_port} can join the cluster and read everything; "
-            "allow it only from the other nodes, or set cluster.network.tls_cert_file (docs/tls.md)"
+            "allow it only from the other nodes, or set cluster.network.tls_cert_file (docs/guides/tls.md)"
         )
     doors = [*(one.tls for one in config.open_listeners), config.admin.tls]
     if config.cluster_enabled and acls_are_enforced(image, config.kafka) and trusts_the_same(config.network.tls, doors):
-        found.append("clients and nodes have the same authorities, so a client can join as a node; give the nodes their own (docs/tls.md)")
+        found.append("clients and nodes have the same authorities, so a client can join as a node; give the nodes their own (docs/guides/tls.md)")
     if not config.admin.authentication:
         found.append(
             f"Kafka clients are restricted, but whoever reaches the admin port {config.admin_port} can set every password; "

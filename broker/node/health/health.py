@@ -165,11 +165,11 @@ class Health:
         found += [msgspec.structs.replace(problem, node_id=node) for problem in self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])]
         if base.memory.lasting:
             text = "the memory budget is short; connections that hold much memory are not read"
-            found.append(Problem("memory_short", DEGRADED, text, "see docs/limits.md; the log names the largest users", node))
+            found.append(Problem("memory_short", DEGRADED, text, "see docs/reference/limits.md; the log names the largest users", node))
         trash = base.image().trash  # their damaged replicas are rebuilt when they are restored
         damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash]
         quarantined = [f"{log.topic}-{log.partition} is quarantined: {log.quarantined}" for log in damaged_logs]
-        action = "it is rebuilt from other replicas if there are any; otherwise see docs/membership.md"
+        action = "it is rebuilt from other replicas if there are any; otherwise see docs/operations/membership.md"
         found += [Problem("quarantined", DEGRADED, text, action, node) for text in quarantined[:QUARANTINED_SHOWN_MAX]]
         if progress.member is not None:
             action = "the replica is rebuilt within minutes if a majority of others is in sync; otherwise restore or add some"

@@ -40,4 +40,4 @@ class SettingWarnings:
             warning = f"{name} is stored but not implemented; it has no effect" if name in unused else stored_value(definitions[name], text)[1]
             if warning:
                 self._logged.add(name)
-                log.warning("setting %s (docs/kafka-apis.md)", warning)
+                log.warning("setting %s (docs/reference/kafka-apis.md)", warning)

@@ -1,4 +1,4 @@
-# See docs/containers.md.
+# See docs/operations/containers.md.
 replicas: 3
 
 image:

@@ -82,7 +82,7 @@ class Scene:
 
     def rebalancing_group(self, topic: str, partitions: int) -> str:
         """A group whose members change. That of librdkafka has committed offset 0, so that it never looks up `auto.offset.reset`: a lookup that
-        was sent to a killed leader can rewind the partition after a rebalance (docs/clients.md)."""
+        was sent to a killed leader can rewind the partition after a rebalance (docs/getting-started/clients.md)."""
         group = self.id("group")
         if self.library.name == "confluent-kafka":
             consumer = Consumer({"bootstrap.servers": self.bootstrap, "group.id": group, "enable.auto.commit": False, **QUIET})
@@ -134,7 +134,7 @@ class Scene:
         return self.library.reader(self.bootstrap, reading, journal.member(name))
 
     def writer(self, transactional_id: str) -> Writer:
-        """A new producer. One that gets stuck at its start, because the coordinator has just died, is replaced (docs/clients.md)."""
+        """A new producer. One that gets stuck at its start, because the coordinator has just died, is replaced (docs/getting-started/clients.md)."""
         end = time.monotonic() + WAIT_SECONDS
         while True:
             try:

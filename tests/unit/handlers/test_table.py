@@ -1,4 +1,4 @@
-"""docs/kafka-apis.md, generated from the handlers."""
+"""docs/reference/kafka-apis.md, generated from the handlers."""
 
 from __future__ import annotations
 

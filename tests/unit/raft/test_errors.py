@@ -1,4 +1,4 @@
-"""Errors that users search for in the log, word for word (docs/contract.md)."""
+"""Errors that users search for in the log, word for word (docs/reference/contract.md)."""
 
 from __future__ import annotations
 

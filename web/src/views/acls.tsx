@@ -40,7 +40,7 @@ export function Acls() {
         <>
           {!enforced && (
             <Notice tone="warn" title="ACLs are not enforced">
-              Every client may do everything. docs/security.md shows how to switch them on.
+              Every client may do everything. docs/guides/security.md shows how to switch them on.
             </Notice>
           )}
           <Card>

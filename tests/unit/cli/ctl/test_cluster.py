@@ -1,4 +1,4 @@
-"""Commands that read the admin API, with responses as docs/admin-api.md shows them."""
+"""Commands that read the admin API, with responses as docs/reference/admin-api.md shows them."""
 
 from __future__ import annotations
 
