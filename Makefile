@@ -197,14 +197,3 @@ mutants: $(STAMP)
 compare: $(STAMP)
 	-$(BIN)/python -m tests.packaging.build
 	$(BIN)/python -m benchmarks.comparison $(COMPARE)
-
-# More workloads, after a warm-up that is too short for Kafka: the main ones in ten minutes, or everything in some hours.
-# BENCH='--resume FILE' passes options (python -m benchmarks --help).
-# Nodes use compiled modules if there is a C compiler.
-bench: $(STAMP)
-	-$(BIN)/python -m tests.packaging.build
-	$(BIN)/python -m benchmarks --part quick --minutes 10 $(BENCH)
-
-bench-full: $(STAMP)
-	-$(BIN)/python -m tests.packaging.build
-	$(BIN)/python -m benchmarks --part full --systems chronik,kafka,kafka-flush $(BENCH)

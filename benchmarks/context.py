@@ -25,11 +25,7 @@ from typing import Any
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import (  # type: ignore[attr-defined]
     AdminClient,
-    AlterConfigOpType,
-    ConfigEntry,
-    ConfigResource,
     NewTopic,
-    ResourceType,
 )
 
 from benchmarks.client.job import READ
@@ -57,29 +53,18 @@ class Phase:
     cost: Cost
 
 
-@dataclass(frozen=True, slots=True)
-class Loaded:
-    """A topic with this number and size of records."""
-
-    topic: str
-    partitions: int
-    records: int
-    size_bytes: int
-
-
 OnEvent = Callable[[dict[str, Any]], Any]
 """Handles an event of a client and returns the response to it."""
 
 
 @dataclass
 class Context:
-    """One system in one round. `loaded`: topics that workloads share, by name. `machine`: state of the machine during all phases."""
+    """One system in one round. `machine`: state of the machine during all phases."""
 
     system: System
     children: Children
     directory: Path
     scale: float = 1.0
-    loaded: dict[str, Loaded] = field(default_factory=dict)
     machine: list[dict[str, float]] = field(default_factory=list)
     _topics: itertools.count[int] = field(default_factory=itertools.count)
 
@@ -96,11 +81,7 @@ class Context:
     # Topics are not deleted while the system runs: Kafka would remove their files a minute later, during another workload.
 
     def create_topic(self, partitions: int, replicas: int | list[int] = 3, settings: Mapping[str, str] | None = None) -> str:
-        """Create a topic and wait for its leaders. `replicas`: their number, or the brokers. For a system with one fixed topic, return that."""
-        if not self.system.can_administer:
-            if partitions != self.system.fixed_partitions:
-                raise WorkloadError(f"{self.system.name} has {self.system.fixed_partitions} partitions only")
-            return self.system.fixed_topic
+        """Create a topic and wait for its leaders. `replicas`: their number, or the brokers."""
         name = f"bench-{next(self._topics)}-{partitions}"
         self.create_topics([name], partitions, replicas=replicas, settings=settings)
         return name
@@ -131,14 +112,6 @@ class Context:
             )
 
         wait_until(f"leaders of {len(names)} topics with {partitions} partitions", led, seconds, LEADERS_PAUSE_SECONDS)
-
-    def configure(self, topic: str, **settings: str) -> None:
-        """Change settings of a topic, or with topic "" of each broker. Underscores in the names stand for dots."""
-        changes = [ConfigEntry(name.replace("_", "."), value, incremental_operation=AlterConfigOpType.SET) for name, value in settings.items()]
-        admin = self.admin()  # a client that is dropped fails its requests
-        for name in [topic] if topic else [str(node) for node in self.system.pids()]:
-            resource = ConfigResource(ResourceType.TOPIC if topic else ResourceType.BROKER, name, incremental_configs=changes)
-            admin.incremental_alter_configs([resource])[resource].result(30)
 
     # Clients
 

@@ -120,18 +120,3 @@ class Cost:
             found["cpu_s_per_gb"] = self.used.cpu_s / (size_bytes / 1e9)
             found["written_per_byte"] = self.used.written_bytes / size_bytes
         return found
-
-
-def drop_page_cache(directory: str) -> None:
-    """Flush all files below `directory` and drop them from the page cache, so that they are read from the disk."""
-    for folder, _, names in os.walk(directory):
-        for name in names:
-            try:
-                descriptor = os.open(os.path.join(folder, name), os.O_RDONLY)
-            except OSError:
-                continue  # deleted by the broker
-            try:
-                os.fsync(descriptor)
-                os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-            finally:
-                os.close(descriptor)

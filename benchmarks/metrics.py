@@ -17,7 +17,6 @@ class Metric:
     unit: str
     digits: int
     better: str = "less"
-    shown: bool = True
 
 
 METRICS = {
@@ -30,19 +29,7 @@ METRICS = {
     "p50_ms": Metric("p50 ms", "ms", 2),
     "p99_ms": Metric("p99 ms", "ms", 2),
     "p999_ms": Metric("p99.9 ms", "ms", 2),
-    "p50_ms_compacting": Metric("p50 ms beside compaction", "ms", 2),
-    "p99_ms_compacting": Metric("p99 ms beside compaction", "ms", 2),
-    "extra_mb": Metric("additional memory, MB", "MB", 0),
-    "records_per_s_ordinary": Metric("records/s of an ordinary topic", "records/s", 0, "more"),
-    "mb_per_s_empty": Metric("MB/s with an empty log", "MB/s", 1, "more"),
-    "read_mb_per_s": Metric("MB/s of the consumer", "MB/s", 1, "more"),
-    "read_mb_per_s_empty": Metric("MB/s of the consumer with an empty log", "MB/s", 1, "more"),
-    "cpu_s_per_gb_empty": Metric("CPU s/GB with an empty log", "s/GB", 2),
-    "start_after_stop_s": Metric("all written after a shutdown s", "s", 1),
-    "start_after_kill_s": Metric("all written after kill -9 s", "s", 1),
-    "max_ms": Metric("max ms", "ms", 1, shown=False),
     "start_s": Metric("all brokers seen after s", "s", 2),
-    "first_write_s": Metric("first write acknowledged after s", "s", 2),
     "gap_median_s": Metric("gap, median s", "s", 2),
     "gap_max_s": Metric("gap, max s", "s", 2),
     "seconds": Metric("s", "s", 2),
@@ -50,22 +37,16 @@ METRICS = {
     "serving_s": Metric("all serving after creation s", "s", 1),
     "node_lost_s": Metric("all led after kill -9 of a node s", "s", 1),
     "all_restarted_s": Metric("all serving after kill -9 and restart of all nodes s", "s", 1),
-    "first_join_s": Metric("first join s", "s", 2),
-    "max_s": Metric("max s", "s", 2),
     "cpu_s": Metric("brokers' CPU s", "s", 2),
     "cpu_percent": Metric("brokers' CPU, % of a core", "%", 1),
     "cpu_percent_per_node": Metric("a node's CPU, % of a core", "%", 2),
     "cpu_ms_per_request": Metric("brokers' CPU ms/request", "ms", 3),
-    "read_bytes_per_request": Metric("bytes read/request", "bytes", 0),
     "rss_mb": Metric("largest node's memory, MB", "MB", 0),
     "written_per_byte": Metric("bytes written per byte sent", "", 2),
     "device_per_byte": Metric("bytes to the device per byte sent, during the run", "", 2, ""),
     "synced_per_byte": Metric("bytes to the device per byte sent, after a sync", "", 2),
     "device_mb_per_s": Metric("MB/s to the device", "MB/s", 0, ""),
-    "written_mb": Metric("MB written", "MB", 0, "", shown=False),
-    "read_mb": Metric("MB read", "MB", 0, "", shown=False),
     "rounds": Metric("rounds", "", 0, ""),
-    "failed": Metric("failed", "", 0, "", shown=False),
 }
 
 

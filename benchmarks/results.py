@@ -78,10 +78,6 @@ class Results:
     def systems(self) -> list[str]:
         return list(dict.fromkeys(figure.system for figure in self.figures))
 
-    @property
-    def workloads(self) -> list[str]:
-        return list(dict.fromkeys(figure.workload for figure in self.figures))
-
     def of(self, system: str, workload: str) -> list[Figure]:
         return [figure for figure in self.figures if figure.system == system and figure.workload == workload]
 

@@ -1,4 +1,4 @@
-"""Consumer groups over raw connections: joins and heartbeats of many groups, offset commits, and rebalances of one large group.
+"""Consumer groups over raw connections: joins and heartbeats of many groups, and offset commits.
 
 Members follow the classic protocol (member ids of KIP-394, rejoin when a heartbeat requires it). The assignment has only a few bytes, because the
 coordinator is measured. A first join includes the broker's initial delay for new groups, 3 s by default in every system.
@@ -154,28 +154,6 @@ async def _groups(job: Job) -> None:
     job.end("steady", seconds=took, beats_per_s=len(beats) / took, **latencies_ms(beats, 0))
 
 
-async def _rebalance(job: Job) -> None:
-    size, every = job.count("members"), job.number("beat_seconds", 0.1)
-    members = await _make_members(job, 1, size + 1)
-    late = members.pop()
-    job.begin()
-    start = time.perf_counter()
-    await asyncio.gather(*(member.join() for member in members))
-    job.end("first join", seconds=time.perf_counter() - start, members=size)
-    # One heartbeat of each member completes any rebalance that a late member started.
-    await asyncio.gather(*(member.beat_until(time.perf_counter() + 2, every, 0) for member in members))
-    taken = []
-    for _ in range(job.count("rounds", 3)):
-        job.begin()
-        start = time.perf_counter()
-        taken.append(await _one_more(members, late, every))
-        job.end("one more member", seconds=taken[-1], members=size + 1)
-        members.append(late)
-        late = Member(late.group, job.topic)
-        await late.connect(await find_coordinator(job.bootstrap, late.group))
-        await asyncio.gather(*(member.beat_until(time.perf_counter() + 1, every, 0) for member in members))
-
-
 async def _one_more(members: list[Member], late: Member, every_seconds: float) -> float:
     """Seconds until `late` and all `members` have an assignment of a new generation."""
     start = time.perf_counter()
@@ -228,11 +206,6 @@ async def _commits(job: Job) -> None:
 def run_groups(job: Job) -> None:
     """Job keys: groups, members, seconds, beat_seconds, warm_groups. Phases: join, steady."""
     asyncio.run(_groups(job))
-
-
-def run_rebalance(job: Job) -> None:
-    """Job keys: members, beat_seconds, rounds. Phases: first join, then `rounds` times one more member."""
-    asyncio.run(_rebalance(job))
 
 
 def run_commits(job: Job) -> None:

@@ -18,10 +18,10 @@ import chronik
 from benchmarks import jars
 from benchmarks.comparison import report
 from benchmarks.comparison.cluster import KAFKA_SETTINGS, Cluster
+from benchmarks.comparison.report import OURS, THEIRS
 from benchmarks.comparison.rows import ROWS, Row
 from benchmarks.comparison.run import Comparison, Plan
 from benchmarks.context import WorkloadError
-from benchmarks.goals import OURS, THEIRS
 from benchmarks.processes import Children, Interrupted
 from benchmarks.results import Results, about_machine, new_path
 from benchmarks.systems.base import StartError
@@ -88,6 +88,8 @@ def columns(options: argparse.Namespace, children: Children, directory: Path, tl
 def measure(options: argparse.Namespace, results: Results) -> int:
     rows = [row for row in ROWS if row.key in options.rows]
     check_tools(options, rows)
+    if OURS not in options.systems and not options.other and not any(row.step for row in rows):
+        raise StartError(f"only Chronik runs these rows; add {OURS} to --systems")
     results.save()
     children = Children()
     children.guard()

@@ -2,19 +2,45 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from benchmarks.comparison.rows import ROWS, Row
 from benchmarks.comparison.warming import WINDOW_MIN, is_warm
-from benchmarks.goals import OURS, THEIRS
 from benchmarks.metrics import METRICS, ratio
-from benchmarks.report import describe, problems, render
 from benchmarks.results import Results
 from benchmarks.workloads.base import Values, medians
 
-FLUSH, DISK = "kafka-flush", "disk"
+OURS, THEIRS, FLUSH, DISK = "chronik", "kafka", "kafka-flush", "disk"
 TITLES = {OURS: "Chronik", THEIRS: "Kafka", FLUSH: "Kafka with flush"}
 CAPPED_MARK = "†"
 OTHERS_PERCENT_MAX = 30.0
 """Of one core. It includes the kernel's threads, which write the page cache to the disk."""
+
+
+def render(rows: Sequence[Sequence[str]], headers: Sequence[str]) -> str:
+    """A Markdown table with aligned columns: two text columns, then numbers."""
+    widths = [max(len(row[place]) for row in (headers, *rows)) for place in range(len(headers))]
+
+    def line(cells: Sequence[str]) -> str:
+        return (
+            "| "
+            + " | ".join(cell.ljust(width) if place < 2 else cell.rjust(width) for place, (cell, width) in enumerate(zip(cells, widths, strict=True)))
+            + " |"
+        )
+
+    rule = "|" + "|".join("-" * (width + 2) if place < 2 else "-" * (width + 1) + ":" for place, width in enumerate(widths)) + "|"
+    return "\n".join([line(headers), rule, *(line(row) for row in rows)])
+
+
+def describe(results: Results) -> list[str]:
+    """The machine, and all systems with their version and settings."""
+    about = results.about
+    machine = [f"{about[key]}{unit}" for key, unit in (("processor", ""), ("cores", " cores"), ("memory_gb", " GB"), ("kernel", "")) if key in about]
+    lines = [f"{about.get('began', '')}, commit {about.get('commit', '')}, librdkafka {about.get('librdkafka', '')}; {', '.join(machine)}"]
+    systems = about.get("systems")
+    if isinstance(systems, dict):
+        lines += [f"{name}: {', '.join(f'{key} {value}' for key, value in described.items())}" for name, described in systems.items()]
+    return lines
 
 
 def warm_up_name(row: Row) -> str:
@@ -94,5 +120,6 @@ def text(results: Results, hidden: str = "") -> str:
     if CAPPED_MARK in figures:
         legend += f" {CAPPED_MARK} The cap ended the warm-up, so a JVM may still have been getting faster."
     about = "\n".join(f"- {line}" for line in describe(results))
-    notes = "\n".join(f"- {line}" for line in problems(results) + doubts(results))
+    failures = [f"{figure.system}, {figure.workload}: FAILED, {figure.error}" for figure in results.figures if figure.error]
+    notes = "\n".join(f"- {line}" for line in failures + doubts(results))
     return "\n\n".join(filter(None, [about, disk_line(results), figures, legend, warm_up_table(results), notes]))

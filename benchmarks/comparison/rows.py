@@ -1,6 +1,7 @@
 """The rows of the comparison, in the order in which they run.
 
 Java's producer is first: its many small requests compile most of the code that later rows need. Readers follow each other, and share one topic.
+The rows about operation come last, because they discard the warm cluster.
 """
 
 from __future__ import annotations
@@ -10,16 +11,22 @@ from dataclasses import dataclass
 from functools import partial
 
 from benchmarks.comparison.loads import BURST_RECORDS, Target, java_produce, java_read, latency, produce, read, sustained
+from benchmarks.context import Context
+from benchmarks.workloads import cluster, coordinators, many
 from benchmarks.workloads.base import Values
 
 Load = Callable[[Target], Values]
 RATE = ("mb_per_s", "cpu_s_per_gb")
 LATENCY = ("p50_ms", "p99_ms", "cpu_percent")
+IDLE = ("cpu_percent_per_node", "rss_mb")
+GAPS = ("gap_median_s", "gap_max_s")
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
     """`step`: one step of the warm-up, a shorter or denser form of `load`. `flush`: also measured on Kafka with a flush.
+
+    A row without a step gets a new cluster in each turn. Kafka would be cold there, so only versions of Chronik run it.
 
     For a run with a time limit: `turn_s` estimates one turn on two cores, and `warm_weight` is the row's share of the spare time.
     """
@@ -28,7 +35,7 @@ class Row:
     title: str
     metrics: tuple[str, ...]
     load: Load
-    step: Load
+    step: Load | None
     turn_s: float
     warm_weight: float = 1
     partitions: int = 6
@@ -36,6 +43,13 @@ class Row:
     reads: bool = False
     flush: bool = False
     tls: bool = False
+
+
+def _on_new_cluster(key: str, title: str, metrics: tuple[str, ...], workload: Callable[[Context], Values], turn_s: float) -> Row:
+    def load(target: Target) -> Values:
+        return {"start_s": target.cluster.system.start_seconds, **workload(target.cluster.context)}
+
+    return Row(key, title, metrics, load, None, turn_s, warm_weight=0)
 
 
 ROWS = (
@@ -139,5 +153,20 @@ ROWS = (
         turn_s=14,
         warm_weight=1.5,
         partitions=256,
+    ),
+    _on_new_cluster("idle", "start, then idle", ("start_s", *IDLE), cluster.idle, 20),
+    _on_new_cluster("kill", "kill -9 of a leader, five times", GAPS, partial(cluster.failover, signal="KILL", rounds=5), 30),
+    _on_new_cluster("pause", "SIGSTOP of a leader, five times", GAPS, partial(cluster.failover, signal="STOP", rounds=5), 30),
+    _on_new_cluster(
+        "many", "10,000 partitions", ("serving_s", "node_lost_s", "all_restarted_s", *IDLE), partial(many.many_partitions, partitions=10_000), 70
+    ),
+    _on_new_cluster("groups", "1,000 groups of 5 members join, and send heartbeats", ("seconds", "p99_ms", "rss_mb"), coordinators.join_all, 30),
+    _on_new_cluster("commits", "offset commits, 100 groups", ("commits_per_s",), coordinators.commits, 15),
+    _on_new_cluster(
+        "transactions",
+        "transactions of one record, 10 producers",
+        ("transactions_per_s",),
+        partial(coordinators.transactions, records=1, producers=10),
+        20,
     ),
 )

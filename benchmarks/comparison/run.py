@@ -12,10 +12,9 @@ from pathlib import Path
 from benchmarks.comparison import disk, loads, warming
 from benchmarks.comparison.cluster import Cluster
 from benchmarks.comparison.java import JavaClients
-from benchmarks.comparison.report import DISK, FLUSH, warm_up_name
+from benchmarks.comparison.report import DISK, FLUSH, THEIRS, warm_up_name
 from benchmarks.comparison.rows import Load, Row
 from benchmarks.context import WorkloadError
-from benchmarks.goals import THEIRS
 from benchmarks.measure import usage
 from benchmarks.metrics import shown
 from benchmarks.results import Figure, Results
@@ -86,15 +85,18 @@ class Comparison:
             self._results.figures = [old for old in self._results.figures if old.workload not in (row.key, warm_up_name(row))]
             slowness = (measuring_s + PRIOR_S) / (sum(estimates[:place]) + PRIOR_S)
             spare_s = self._plan.total_s - self._elapsed_s() - slowness * sum(estimates[place:])
-            self._warm_up(row, warming.cap_seconds(self._plan.warm_s_max, spare_s, [later.warm_weight for later in rows[place:]]))
+            if row.step:
+                self._warm_up(row, row.step, warming.cap_seconds(self._plan.warm_s_max, spare_s, [later.warm_weight for later in rows[place:]]))
             start = time.perf_counter()
             self._rounds(row)
             measuring_s += time.perf_counter() - start
 
     def _names(self, row: Row) -> list[str]:
+        if row.step is None:
+            return [name for name in self._columns if name not in (THEIRS, FLUSH)]
         return [name for name in self._columns if row.flush or name != FLUSH]
 
-    def _warm_up(self, row: Row, cap_s: float) -> None:
+    def _warm_up(self, row: Row, step: Load, cap_s: float) -> None:
         """Warm Kafka and Java's client together, or without Kafka the client alone."""
         names = self._names(row)
         kafkas = [name for name in (THEIRS, FLUSH) if name in names]
@@ -108,14 +110,14 @@ class Comparison:
             while not steps or (not warming.is_warm(steps) and steps[-1]["seconds"] < cap_s):
                 if not steps or cluster.stored_bytes > WARM_TOPIC_BYTES_MAX:
                     self._prepare_topic(name, row)
-                values = self._measure(cluster, row.step)
+                values = self._measure(cluster, step)
                 cost, compiling = values["cpu_s_per_gb"], values["compiling_percent"]
                 steps.append({"cpu_s_per_gb": cost, "compiling_percent": compiling, "seconds": time.perf_counter() - start})
                 self._results.add(Figure(name, warm_up_name(row), len(steps) - 1, steps[-1]))
                 self._say(f"{row.key}, {name}, warm-up of at most {cap_s:.0f} s: {cost:.2f} s/GB, JIT {compiling:.0f} %")
             for further in kafkas[1:]:  # the flush is the only code that has not run yet
                 self._prepare_topic(further, row)
-                self._measure(cluster, row.step)
+                self._measure(cluster, step)
             if not row.reads:
                 cluster.delete_topic()
 
@@ -130,11 +132,14 @@ class Comparison:
 
     def _turn(self, name: str, row: Row, round_: int) -> None:
         cluster = self._columns[name]
+        if row.step is None:
+            cluster.stop()
         with cluster.turn():
-            self._prepare_topic(name, row)
+            if row.step:
+                self._prepare_topic(name, row)
             disk.settle(self._plan.directory)
             cluster.context.machine.clear()
-            values = {**self._measure(cluster, row.load), **cluster.placement()}
+            values = {**self._measure(cluster, row.load), **(cluster.placement() if row.step else {})}
             self._results.add(Figure(name, row.key, round_, values, cluster.context.machine_state()))
             if not row.reads:
                 cluster.delete_topic()

@@ -1,13 +1,10 @@
-"""Interface of a system under test: addresses, processes and capabilities.
-
-Each system starts empty and is stopped before the next one starts.
-"""
+"""Interface of a system under test: its addresses and processes."""
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from confluent_kafka import KafkaException
@@ -38,20 +35,12 @@ def log_tail(path: Path, lines: int = 20) -> str:
 class System(ABC):
     """Invariant: between `start` and `stop`, clients can connect to `bootstrap`, and `pids` returns the brokers' processes.
 
-    `can_administer`: supports topic creation; otherwise it has only `fixed_topic` with `fixed_partitions`. `can_consume`: supports Fetch.
-    `can_restart`: its nodes can be killed and restarted. `warm_up_bytes` are produced before the first measurement. `settings`: broker
-    settings for the next start.
+    `settings`: broker settings for the next start.
     """
 
     name: str
     bootstrap = ""
     nodes = 3
-    warm_up_bytes = 1_000_000_000
-    can_administer = True
-    can_consume = True
-    can_restart = True
-    fixed_topic = ""
-    fixed_partitions = 0
     settings: Mapping[str, str] = {}
 
     @abstractmethod
@@ -77,10 +66,6 @@ class System(ABC):
     def restart(self, *nodes: int, wait: bool = True) -> None:
         """Kill nodes, if they run, and start them again; with `wait`, returns when all brokers are registered."""
         raise StartError(f"{self.name} cannot restart a node")
-
-    def compactions(self, topic: str) -> Sequence[float]:
-        """Seconds that each completed compaction of partition 0 took, on all brokers, in order of their logs."""
-        raise StartError(f"{self.name} does not say how long a compaction took")
 
     @abstractmethod
     def about(self) -> dict[str, str]:

@@ -15,7 +15,6 @@ from benchmarks.systems.processes import ProcessSystem
 class Chronik(ProcessSystem):
     name = "chronik"
     ports_per_node = 4  # Kafka, Raft, admin, Kafka with TLS
-    compaction_line = r"TOPIC-0: compacted up to .* in ([\d.]+) s"
 
     def prepare(self) -> None:
         """Nothing to prepare: a node starts with an empty directory."""

@@ -1,7 +1,6 @@
 """Apache Kafka in KRaft mode: three combined nodes (broker and controller) with default settings, except for replication.
 
-Heap and garbage collector are those of Kafka's start script. `flush` sets log.flush.interval.messages=1, an fsync on every append, which is the
-setting closest to Chronik's durability.
+Heap and garbage collector are those of Kafka's start script.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ import uuid
 from pathlib import Path
 
 from benchmarks import jars
-from benchmarks.processes import Children
 from benchmarks.systems.base import StartError
 from benchmarks.systems.processes import ProcessSystem
 
@@ -26,19 +24,12 @@ appender.out.layout.type = PatternLayout
 appender.out.layout.pattern = [%d] %p %m (%c)%n
 rootLogger.level = WARN
 rootLogger.appenderRef.out.ref = out
-logger.cleaner.name = org.apache.kafka.storage.internals.log.LogCleaner$CleanerThread
-logger.cleaner.level = INFO
 """
 
 
 class Kafka(ProcessSystem):
+    name = "kafka"
     ports_per_node = 3  # clients and brokers, controllers, clients with TLS
-    compaction_line = r"cleaned log TOPIC-0 .*\n.* processed in ([\d,.]+) seconds"
-
-    def __init__(self, children: Children, flush: bool = False) -> None:
-        super().__init__(children)
-        self.flush = flush
-        self.name = "kafka-flush" if flush else "kafka"
 
     def properties(self, node: int) -> dict[str, str]:
         """server.properties of a node."""
@@ -66,7 +57,7 @@ class Kafka(ProcessSystem):
             found["advertised.listeners"] += f",SSL://127.0.0.1:{tls}"
             found["listener.security.protocol.map"] += ",SSL:SSL"
             found |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": str(self.key_store)}
-        return {**found, "log.flush.interval.messages": "1"} if self.flush else found
+        return found
 
     def _properties_file(self, node: int) -> Path:
         return self.node_directory(node) / "server.properties"
@@ -96,5 +87,5 @@ class Kafka(ProcessSystem):
 
     def about(self) -> dict[str, str]:
         found = subprocess.run(["java", "-version"], capture_output=True, text=True, check=False).stderr.splitlines()
-        durability = "an fsync of each log on every append" if self.flush else "page cache of all in-sync replicas, no fsync"
+        durability = "page cache of all in-sync replicas, no fsync"
         return {"version": jars.VERSION, "jvm": found[0] if found else "unknown", "options": " ".join((*HEAP, *COLLECTOR)), "durability": durability}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import time
 from abc import abstractmethod
@@ -21,7 +20,6 @@ class ProcessSystem(System):
     """
 
     ports_per_node = 2
-    compaction_line = ""
     key_store: Path | None = None
 
     def __init__(self, children: Children) -> None:
@@ -83,12 +81,6 @@ class ProcessSystem(System):
 
     def pids(self) -> Mapping[int, int]:
         return {node: process.pid for node, process in self._processes.items()}
-
-    def compactions(self, topic: str) -> Sequence[float]:
-        """`compaction_line`: regular expression for the line about one."""
-        line = re.compile(self.compaction_line.replace("TOPIC", re.escape(topic)))
-        logs = [(self.node_directory(node) / "node.log").read_text(errors="replace") for node in self.ports]
-        return [float(found[1].replace(",", "")) for log in logs for found in line.finditer(log)]
 
     def kill_node(self, node: int) -> None:
         self._children.kill(self._processes[node])

@@ -1,48 +1,13 @@
-"""Workloads. Their names are used in results, goals and plots: changing one breaks comparisons with earlier results."""
+"""Turns the phases of a workload into metrics."""
 
 from __future__ import annotations
 
-import shutil
 import statistics
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from functools import cache
+from collections.abc import Mapping, Sequence
 
-from benchmarks import jars
-from benchmarks.context import Context, Phase
-from benchmarks.systems.base import System
+from benchmarks.context import Phase
 
 Values = Mapping[str, float]
-
-
-@dataclass(frozen=True, slots=True)
-class Workload:
-    """One workload. `run` returns metrics by name (`benchmarks.metrics`). `needs`: any of administer, consume, restart, pids, kcat, jvm."""
-
-    name: str
-    run: Callable[[Context], Values]
-    needs: frozenset[str] = frozenset()
-    partitions: int = 6
-
-    def refusal(self, system: System) -> str:
-        """Why the workload cannot run with `system` on this machine; "" when it can."""
-        if not system.can_administer and ("administer" in self.needs or self.partitions != system.fixed_partitions):
-            return "it does not support topic creation"
-        for need, able in (("consume", system.can_consume), ("restart", system.can_restart), ("pids", bool(system.pids()))):
-            if need in self.needs and not able:
-                return {"consume": "it does not support Fetch", "restart": "its nodes cannot be restarted", "pids": "its processes are unknown"}[need]
-        return next((why for need in sorted(self.needs) if (why := _machine_lacks(need))), "")
-
-
-@cache
-def _machine_lacks(need: str) -> str:
-    if need == "kcat":
-        return "" if shutil.which("kcat") else "kcat is not installed"
-    return jars.missing() if need == "jvm" else ""
-
-
-def needs(*names: str) -> frozenset[str]:
-    return frozenset(names)
 
 
 def medians(rounds: Sequence[Values]) -> dict[str, float]:

@@ -1,13 +1,9 @@
-"""Coordinator workloads: many groups, offset commits, transactions, rebalances."""
+"""Coordinator workloads: many groups, offset commits, transactions."""
 
 from __future__ import annotations
 
-import statistics
-from collections.abc import Iterator
-from functools import partial
-
 from benchmarks.context import Context
-from benchmarks.workloads.base import Values, Workload, needs
+from benchmarks.workloads.base import Values
 
 GROUPS, MEMBERS, WARM_GROUPS = 1000, 5, 100
 SECONDS, WARM_SECONDS = 10, 5
@@ -64,23 +60,3 @@ def transactions(context: Context, records: int, producers: int) -> Values:
     values = phase.values
     cpu_ms = phase.cost.used.cpu_s * 1000 / max(1.0, values["transactions_per_s"] * values["seconds"])
     return {**{key: values[key] for key in ("transactions_per_s", "p50_ms", "p99_ms", "failed")}, "cpu_ms_per_request": cpu_ms}
-
-
-def rebalance(context: Context) -> Values:
-    """50 members join a new group, including its initial delay of 3 s. Then one more member joins, three times."""
-    topic = context.create_topic(6)
-    first, *later = context.phases("rebalance", topic=topic, partitions=6, members=50, rounds=3)
-    taken = [phase.values["seconds"] for phase in later]
-    return {"first_join_s": first.values["seconds"], "seconds": statistics.median(taken), "max_s": max(taken)}
-
-
-def workloads() -> Iterator[Workload]:
-    need = needs("administer", "consume")
-    yield Workload("1,000 groups of 5 members", join_all, need)
-    yield Workload("offset commits, 100 groups", commits, need)
-    for records in (1, 100):
-        word = "record" if records == 1 else "records"
-        for producers in (1, 10):
-            name = f"transactions of {records} {word}, {producers} producer{'s' if producers > 1 else ''}"
-            yield Workload(name, partial(transactions, records=records, producers=producers), need)
-    yield Workload("rebalance of 50 members", rebalance, need)

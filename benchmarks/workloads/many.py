@@ -8,7 +8,6 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, BrokerMetadata, TopicMetadata  # type: ignore[attr-defined]
@@ -17,7 +16,7 @@ from benchmarks.client.wire import end_offsets
 from benchmarks.context import Context
 from benchmarks.measure import usage
 from benchmarks.systems.base import RECONNECTING, StartError, wait_until
-from benchmarks.workloads.base import Values, Workload, needs
+from benchmarks.workloads.base import Values
 
 PREFIX = "many-"
 TOPIC_PARTITIONS = 1000
@@ -123,8 +122,3 @@ def _wait_serving(context: Context, partitions: int) -> None:
         return len(served) == partitions
 
     wait_until(f"end offsets of {partitions} partitions", lambda: asyncio.run(serving()), GIVE_UP_SECONDS, PAUSE_SECONDS)
-
-
-def many() -> list[Workload]:
-    able = needs("pids", "administer", "restart")
-    return [Workload(f"{count:,} partitions", partial(many_partitions, partitions=count), able, count) for count in (1000, 3000, 10_000, 30_000)]

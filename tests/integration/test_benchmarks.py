@@ -24,35 +24,31 @@ def _command(tmp_path: Path, *more: str) -> list[str]:
     data = tmp_path / "data"
     data.mkdir(exist_ok=True)
     small = ["--systems", "chronik", "--scale", "0.01", "--rounds", "1", "--dir", str(data)]
-    return [sys.executable, "-m", "benchmarks", *small, *more]
+    return [sys.executable, "-m", "benchmarks.comparison", *small, *more]
 
 
 @pytest.mark.long
 def test_a_tiny_run_measures_reports_and_is_resumed(tmp_path: Path) -> None:
     output = tmp_path / "run.json"
-    command = _command(tmp_path, "--part", "latency", "--only", "at 1,000/s", "--output", str(output))
+    command = _command(tmp_path, "--rows", "latency,idle", "--other", shlex.join(chronik.program()), "--output", str(output))
     first = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
     assert first.returncode == 0, first.stderr
-    figures = {figure["workload"]: figure for figure in json.loads(output.read_text())["figures"]}
-    assert figures.keys() == {"start", "latency at 1,000/s", "end to end at 1,000/s"}
-    assert 0 < figures["start"]["values"]["start_s"] <= figures["start"]["values"]["first_write_s"]
-    for name in ("latency at 1,000/s", "end to end at 1,000/s"):
-        values = figures[name]["values"]
-        assert 0 < values["p50_ms"] <= values["p99_ms"] and values["failed"] == 0
-        assert values["cpu_percent"] > 0 and values["rss_mb"] > 10
-        assert figures[name]["machine"]["others_cpu_percent"] >= 0
-    assert re.search(r"\| latency at 1,000/s +\| p50 ms", first.stdout) and "p99 at 1,000/s ≤ 10 ms" in first.stdout
+    figures = {(figure["system"], figure["workload"]): figure["values"] for figure in json.loads(output.read_text())["figures"]}
+    for system in ("chronik", "other"):
+        assert 0 < figures[system, "latency"]["p50_ms"] <= figures[system, "latency"]["p99_ms"]
+        assert figures[system, "idle"]["start_s"] > 0 and figures[system, "idle"]["rss_mb"] > 10
+    assert re.search(r"\| 100 records/s +\| p50 ms", first.stdout) and "÷ other" in first.stdout
     assert list((tmp_path / "data").iterdir()) == []
     # All results exist, so no workload runs again.
     again = subprocess.run([*command[:-2], "--resume", str(output)], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
-    assert again.returncode == 0 and "starting" not in again.stderr
-    assert "end to end at 1,000/s" in again.stdout
+    assert again.returncode == 0 and "has started" not in again.stderr
+    assert "start, then idle" in again.stdout
 
 
 def test_ctrl_c_leaves_no_process_and_no_file_behind(tmp_path: Path) -> None:
     output = tmp_path / "run.json"
     harness = subprocess.Popen(
-        _command(tmp_path, "--part", "latency", "--scale", "1", "--output", str(output)),
+        _command(tmp_path, "--rows", "latency", "--rounds", "100", "--output", str(output)),
         cwd=ROOT,
         stderr=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -61,7 +57,7 @@ def test_ctrl_c_leaves_no_process_and_no_file_behind(tmp_path: Path) -> None:
     try:
         assert harness.stderr is not None
         for line in harness.stderr:
-            if "warming up" in line:
+            if "has started" in line:
                 break
         end = time.monotonic() + 20
         while len(family := psutil.Process(harness.pid).children(recursive=True)) < 4 and time.monotonic() < end:
@@ -74,17 +70,7 @@ def test_ctrl_c_leaves_no_process_and_no_file_behind(tmp_path: Path) -> None:
         _, alive = psutil.wait_procs(family, timeout=10)
         assert alive == []
         assert list((tmp_path / "data").iterdir()) == []
-        assert "start" in text and output.exists()
+        assert "chronik: version" in text and output.exists()
     finally:
         harness.kill()
         harness.wait()
-
-
-@pytest.mark.long
-def test_two_versions_are_compared(tmp_path: Path) -> None:
-    small = ["--only", "100 B", "--scale", "0.005", "--starts", "1", "--rounds", "1", "--dir", str(tmp_path)]
-    command = [sys.executable, "-m", "benchmarks.versions", "--other", shlex.join(chronik.program()), *small]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
-    assert done.returncode == 0, done.stderr
-    assert re.match(r"produce 100 B, mb_per_s: \d+\.\d{3}, median \d+\.\d{3}\n", done.stdout)
-    assert list(tmp_path.iterdir()) == []

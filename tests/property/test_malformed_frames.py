@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import logging
+import pkgutil
 import struct
 import tracemalloc
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import broker.handlers
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from broker.protocol.api_keys import APIS
 from broker.protocol.generator.schema import snake
@@ -212,5 +214,6 @@ async def test_apis_that_run_as_tasks(key: int) -> None:
 
 
 def test_all_served_keys_are_covered() -> None:
-    served = set(make_world().dispatcher.routes)
-    assert set(SYNC) <= served <= set(APIS)
+    """The tests above take their keys from the stand-in, so it must route every API that has a handler."""
+    handlers = {module.name for module in pkgutil.iter_modules(broker.handlers.__path__)}
+    assert {module_of(key) for key in make_world().dispatcher.routes} == handlers

@@ -1,30 +1,22 @@
-"""Order of a run, skipped workloads, child processes, and output of external tools."""
+"""Child processes, measurements and clients of the benchmarks."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 import pytest
 
-from benchmarks import bench, jars, measure, runner
+from benchmarks import jars, measure
 from benchmarks.client.job import Job, latencies_ms, percentile
 from benchmarks.client.produce import payloads
-from benchmarks.context import Context, WorkloadError, kcat
+from benchmarks.context import kcat
 from benchmarks.processes import Children
-from benchmarks.results import Results
-from benchmarks.runner import Options, Runner
-from benchmarks.systems.base import StartError, System
 from benchmarks.systems.kafka import Kafka
-from benchmarks.workloads import catalogue
-from benchmarks.workloads.base import Values, Workload, needs
-from benchmarks.workloads.catalogue import Section
-from benchmarks.workloads.consume import parse_consumer_tool
-from benchmarks.workloads.produce import parse_producer_tool
 
 
 @pytest.fixture
@@ -34,135 +26,12 @@ def children() -> Iterator[Children]:
     found.stop_all()
 
 
-class Recorded(System):
-    """Records its calls."""
-
-    can_restart = False
-
-    def __init__(self, name: str, log: list[str], broken: bool = False) -> None:
-        self.name = name
-        self.log = log
-        self.broken = broken
-
-    def start(self, directory: Path) -> None:
-        self.log.append(f"start {self.name}")
-        if self.broken:
-            raise StartError("no room")
-
-    def stop(self) -> None:
-        self.log.append(f"stop {self.name}")
-
-    def pids(self) -> Mapping[int, int]:
-        return {}
-
-    def about(self) -> dict[str, str]:
-        return {}
-
-
-def _workload(name: str, log: list[str], needed: frozenset[str] = frozenset(), error: str = "", failed: float = 0) -> Workload:
-    def run(context: Context) -> Values:
-        log.append(f"{name} {context.system.name}")
-        if error:
-            raise WorkloadError(error)
-        return {"seconds": 1.0, "failed": failed}
-
-    return Workload(name, run, needed)
-
-
-def _run(children: Children, tmp_path: Path, systems: list[System], sections: list[Section], options: Options) -> Results:
-    results = Results(tmp_path / "run.json")
-    Runner(children, systems, results, options).run(sections)
-    return results
-
-
-def test_systems_alternate_and_only_one_runs_at_a_time(children: Children, tmp_path: Path) -> None:
-    log: list[str] = []
-    section = Section("s", (_workload("w", log),), warm=False)
-    _run(children, tmp_path, [Recorded("A", log), Recorded("B", log)], [section], Options(rounds=2))
-    one = ["start A", "w A", "stop A", "start B", "w B", "stop B"]
-    assert log == one * 2
-
-
-def test_failed_and_skipped_workloads_are_saved_with_the_reason(children: Children, tmp_path: Path) -> None:
-    log: list[str] = []
-    workloads = (_workload("fails", log, error="it broke"), _workload("restarts", log, needs("restart")), _workload("works", log))
-    results = _run(
-        children, tmp_path, [Recorded("A", log), Recorded("B", log, broken=True)], [Section("s", workloads, warm=False)], Options(rounds=1)
-    )
-    found = {(f.system, f.workload): (f.error, f.skipped) for f in results.figures}
-    assert found[("A", "fails")] == ("it broke", False)
-    assert found[("A", "restarts")] == ("its nodes cannot be restarted", True)
-    assert found[("A", "works")] == ("", False)
-    assert found[("B", "works")] == ("the system did not start: no room", False)
-    assert log[-1] == "stop B"
-
-
-def test_a_resumed_run_skips_finished_workloads(children: Children, tmp_path: Path) -> None:
-    log: list[str] = []
-    sections = [Section("s", (_workload("w", log), _workload("x", log)), warm=False)]
-    results = Results(tmp_path / "run.json")
-    Runner(children, [Recorded("A", log)], results, Options(rounds=1, only="w")).run(sections)
-    log.clear()
-    Runner(children, [Recorded("A", log)], Results.load(results.path), Options(rounds=2)).run(sections)
-    assert log == ["start A", "x A", "stop A", "start A", "w A", "x A", "stop A"]
-
-
-def test_failed_workloads_are_reported_and_repeated(children: Children, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    log: list[str] = []
-    results = Results(tmp_path / "run.json")
-    Runner(children, [Recorded("A", log)], results, Options(rounds=1)).run([Section("s", (_workload("w", log, failed=74_702),), warm=False)])
-    assert "74,702 requests or records FAILED" in capsys.readouterr().err
-    log.clear()
-    Runner(children, [Recorded("A", log)], Results.load(results.path), Options(rounds=1)).run([Section("s", (_workload("w", log),), warm=False)])
-    assert log == ["start A", "w A", "stop A"]
-
-
-def test_a_time_limit_gives_every_workload_one_round_first(children: Children, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log: list[str] = []
-    sections = [Section("a", (_workload("a", log),), warm=False), Section("b", (_workload("b", log),), rounds=1, warm=False)]
-    _run(children, tmp_path, [Recorded("A", log)], sections, Options(rounds=3, minutes=60))
-    assert [entry for entry in log if "A" in entry and not entry.startswith("st")] == ["a A", "b A", "a A", "a A"]
-    log.clear()
-    # Each call of the clock takes a minute: after the first round the time limit is reached.
-    ticks = iter(range(0, 100_000, 60))
-    monkeypatch.setattr(runner.time, "perf_counter", lambda: float(next(ticks)))
-    _run(children, tmp_path, [Recorded("A", log)], sections, Options(rounds=3, minutes=3))
-    assert [entry for entry in log if not entry.startswith("st")] == ["a A", "b A"]
-
-
-def test_without_a_jvm_kafka_is_skipped_with_a_reason(children: Children, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jars.shutil, "which", lambda name: None)
-    results = Results(tmp_path / "run.json")
-    found = bench.choose_systems(bench.parse(["--systems", "chronik,kafka"]), children, results)
-    assert [system.name for system in found] == ["chronik"]
-    assert results.skipped_systems == {"kafka": "`java` is not on the PATH"}
-
-
-@pytest.mark.parametrize("arguments", [["--part", "nonsense"], ["--rounds", "0"], ["--scale", "0"]])
-def test_wrong_arguments_are_refused(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
-        bench.parse(arguments)
-    assert "error" in capsys.readouterr().err
-
-
-def test_sections_have_unique_names_and_can_be_selected_by_a_part() -> None:
-    names = [section.name for section in catalogue.full()]
-    assert len(set(names)) == len(names)
-    assert [section.name for section in catalogue.part("produce")] == [name for name in names if name.startswith("produce")]
-    for sections in (catalogue.quick(), catalogue.full()):
-        for section in sections:
-            workloads = [workload.name for workload in section.workloads]
-            assert len(set(workloads)) == len(workloads)
-
-
-def test_kafka_is_configured_for_three_replicas_and_optionally_for_fsync(children: Children) -> None:
-    for flush in (False, True):
-        kafka = Kafka(children, flush)
-        kafka.ports = {1: (11, 12, 13), 2: (21, 22, 23), 3: (31, 32, 33)}
-        properties = kafka.properties(2)
-        assert properties["controller.quorum.voters"] == "1@127.0.0.1:12,2@127.0.0.1:22,3@127.0.0.1:32"
-        assert properties["min.insync.replicas"] == "2" and properties["default.replication.factor"] == "3"
-        assert (properties.get("log.flush.interval.messages") == "1") is flush
+def test_kafka_is_configured_for_three_replicas(children: Children) -> None:
+    kafka = Kafka(children)
+    kafka.ports = {1: (11, 12, 13), 2: (21, 22, 23), 3: (31, 32, 33)}
+    properties = kafka.properties(2)
+    assert properties["controller.quorum.voters"] == "1@127.0.0.1:12,2@127.0.0.1:22,3@127.0.0.1:32"
+    assert properties["min.insync.replicas"] == "2" and properties["default.replication.factor"] == "3"
 
 
 # Children
@@ -274,31 +143,6 @@ def test_jobs_are_parsed_from_json() -> None:
 
 
 # External tools
-
-
-def test_output_of_the_producer_tool_is_parsed() -> None:
-    output = (
-        "SLF4J: something\n100000 records sent, 50000.0 records/sec (48.83 MB/sec), 9.0 ms avg latency, 20.0 ms max latency.\n"
-        "600000 records sent, 81234.5 records/sec (79.33 MB/sec), 12.34 ms avg latency, 250.00 ms max latency, "
-        "9 ms 50th, 40 ms 95th, 90 ms 99th, 200 ms 99.9th.\n"
-    )
-    assert parse_producer_tool(output) == {"records_per_s": 81234.5, "p50_ms": 9.0, "p99_ms": 90.0}
-    with pytest.raises(ValueError, match="unexpected output"):
-        parse_producer_tool("Exception in thread main")
-
-
-def test_output_of_the_consumer_tool_is_parsed() -> None:
-    output = (
-        "WARNING: option deprecated\n"
-        "start.time, end.time, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, "
-        "rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec\n"
-        "2026-01-01 00:00:00:000, 2026-01-01 00:00:05:000, 585.9375, 117.1875, 600000, 120000.0, 3000, 2000, 292.97, 300000.0\n"
-    )
-    found = parse_consumer_tool(output)
-    assert found["records"] == 600_000 and found["records_per_s"] == 300_000
-    assert found["mb_per_s"] == pytest.approx(585.9375 * 1.048576 / 2)
-    with pytest.raises(ValueError, match="unexpected output"):
-        parse_consumer_tool("nothing, at all")
 
 
 def test_kcat_uses_the_same_settings_as_other_consumers() -> None:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks import plots, report
-from benchmarks.goals import verdicts
+from benchmarks.comparison import report
 from benchmarks.results import Figure
 from benchmarks.saturation import SATURATED, is_saturated, reported
 from tests.unit.benchmarks.support import results, rounds
 
-WORKLOAD = "latency at 1,000/s"
+WORKLOAD = "latency"
 
 
 @pytest.mark.parametrize(
@@ -39,10 +38,7 @@ def test_one_saturated_round_shows_in_the_range():
     assert "5.00 (3.00–saturated)" in report.text(found)
 
 
-def test_a_saturated_system_has_no_time_and_no_ratio(tmp_path):
+def test_a_saturated_system_has_no_time_and_no_ratio():
     found = results(*rounds("chronik", WORKLOAD, "p99_ms", 3), Figure("kafka", WORKLOAD, 0, {"p99_ms": 900, "saturated": True}))
     assert "900" not in report.text(found)
-    assert "×" not in report.figures_table(found)
-    verdict = next(verdicts(found))
-    assert (verdict.against, verdict.ratio, verdict.holds) == ("saturated", "", True)
-    assert len(list(plots.draw(found, tmp_path))) == 1
+    assert "0.00" not in report.text(found)
