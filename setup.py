@@ -20,6 +20,7 @@ from typing import Any
 
 from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.errors import BaseError, CCompilerError
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from chronik._packages import PACKAGES, PLACE
@@ -137,6 +138,16 @@ class BuildExtensions(build_ext):
         super().finalize_options()
         self.parallel = os.cpu_count()
 
+    def run(self) -> None:
+        """Leave out all compiled modules if one fails, because they only work together."""
+        try:
+            super().run()
+        except (BaseError, CCompilerError, OSError) as error:
+            stay_interpreted(f"the C compiler failed: {error}")
+            for extension in self.extensions:
+                Path(self.get_ext_fullpath(extension.name)).unlink(missing_ok=True)
+            self.extensions = []
+
     def build_extensions(self) -> None:
         library, *stubs = self.extensions
         self._precompile(library, "build/__native_chronik.h.gch", "build/__native_internal_chronik.h")
@@ -165,6 +176,13 @@ class BuildExtensions(build_ext):
         Path(target).parent.mkdir(exist_ok=True)
         includes = [f"-I{directory}" for directory in (*library.include_dirs, *self.include_dirs)]
         subprocess.run([*self.compiler.compiler_so, *includes, *library.extra_compile_args, "-c", header, "-o", target], check=False)
+
+
+def stay_interpreted(reason: str) -> None:
+    """Warn that the modules are not compiled, or exit if the user has demanded it."""
+    if os.environ.get("CHRONIK_COMPILED") == "1":
+        sys.exit(f"chronik cannot be compiled: {reason}")
+    print(f"chronik is not compiled and will need about twice the CPU for small requests: {reason}", file=sys.stderr)
 
 
 def missing() -> str:
@@ -203,8 +221,7 @@ def translate() -> list[Extension]:
 
 def extensions() -> list[Extension]:
     """Return the hot modules as C extensions. An empty list means that the broker will run interpreted."""
-    wanted = os.environ.get("CHRONIK_COMPILED", "")
-    if wanted == "0" or not {"build", "bdist_wheel"}.intersection(sys.argv):
+    if os.environ.get("CHRONIK_COMPILED") == "0" or not {"build", "bdist_wheel"}.intersection(sys.argv):
         return []
     shutil.rmtree("build", ignore_errors=True)  # setuptools would put modules into the wheel that have been removed since the last build
     lacking = missing()
@@ -213,9 +230,7 @@ def extensions() -> list[Extension]:
             return translate()
         except SystemExit:
             lacking = "mypyc refuses the modules, as said above"
-    if wanted == "1":
-        sys.exit(f"chronik cannot be compiled: {lacking}")
-    print(f"chronik is not compiled and will need about twice the CPU for small requests: {lacking}", file=sys.stderr)
+    stay_interpreted(lacking)
     return []
 
 

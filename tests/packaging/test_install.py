@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator
 from importlib.metadata import Distribution
 from pathlib import Path
@@ -88,6 +89,20 @@ def test_without_a_compiler_the_wheel_is_pure_python(wheel: Path, tmp_path: Path
     done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC="no-such-compiler")
     assert "chronik is not compiled" in done.stdout + done.stderr
     assert [file.name for file in tmp_path.glob("*.whl")] == [f"chronik-{chronik.__version__}-py3-none-any.whl"]
+
+
+def test_a_compiler_that_fails_midway_leaves_no_compiled_module(wheel, tmp_path):
+    compiler = tmp_path / "cc"
+    compiler.write_text('#!/bin/sh\ncase "$*" in *__native*) exit 1;; esac\nwhile [ "$1" != -o ]; do shift; done\n: > "$2"\n')
+    compiler.chmod(0o755)
+    (source,) = wheel.parent.glob("*.tar.gz")
+    options = ["--verbose", "--no-deps", "--no-build-isolation", "--wheel-dir", str(tmp_path)]
+    done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC=str(compiler))
+    assert "the C compiler failed" in done.stdout + done.stderr
+    (built,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(built) as archive:
+        assert "chronik/_program/wal/frame.py" in archive.namelist()
+        assert [name for name in archive.namelist() if name.endswith(".so")] == []
 
 
 @pytest.fixture
