@@ -6,7 +6,11 @@ STAMP := $(VENV)/.installed
 # Some machines forbid Python to cache bytecode. Then each of the thousands of processes in the tests would compile the sources again.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: setup containers compiled cluster test test-slow test-long test-fast test-compiled test-versions upgrade check console check-console format generate sim sim-long mutants chaos moves power-cuts damage disk-full networks soak retention commits fuzz compare bench bench-full conformance conformance-queues conformance-streams conformance-java conformance-groups conformance-mirror conformance-admin
+.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
+
+# List the targets.
+help:
+	@awk '/^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "%-14s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
 
 $(STAMP): WANTED := -e '.[dev]'
 $(STAMP)-cluster: WANTED := -e . kafka-python
@@ -16,13 +20,14 @@ $(STAMP) $(STAMP)-cluster: pyproject.toml constraints.txt
 	PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install --quiet --disable-pip-version-check $(WANTED)
 	touch $@ $(STAMP)-cluster
 
+# Install Chronik and the development tools into .venv.
 setup: $(STAMP)
 
 # Build the wheel, with compiled hot modules. Nodes of this checkout run them until a source changes (docs/adr/0045).
 compiled: $(STAMP)
 	$(BIN)/python -m tests.packaging.build
 
-# Installs only the broker, and one client for first steps.
+# Start three nodes on this machine. It installs only the broker, and one client for first steps.
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 
@@ -84,6 +89,7 @@ check-console: web/node_modules/.package-lock.json
 	cd web && npm run --silent check
 endif
 
+# Check format, lint, types, layers and generated code.
 check: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -93,45 +99,20 @@ check: $(STAMP)
 	$(BIN)/python -m broker.node.apis_page --check
 	$(BIN)/python -m raft.transport.generate --check
 
+# Format the code.
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Test suites of other projects, downloaded when they are run.
+SUITES := kafka_python java logins consumer_groups streams_groups queues mirror registry admin_api
+SUITE ?= kafka_python
+
+# Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run.
 conformance: $(STAMP)
-	$(BIN)/python -m tests.conformance.kafka_python
+	$(if $(filter-out $(SUITES),$(SUITE)),$(error there is no suite $(filter-out $(SUITES),$(SUITE)); choose from $(SUITES)))
+	for suite in $(SUITE); do $(BIN)/python -m tests.conformance.$$suite || exit; done
 
-conformance-java: $(STAMP)
-	$(BIN)/python -m tests.conformance.java
-
-# The Java client logs in with each mechanism.
-.PHONY: conformance-logins
-conformance-logins: $(STAMP)
-	$(BIN)/python -m tests.conformance.logins
-
-# A move from a real Apache Kafka under load, with kill -9 on both sides; needs java and mvn.
-conformance-mirror: $(STAMP)
-	$(BIN)/python -m tests.conformance.mirror
-
-conformance-groups: $(STAMP)
-	$(BIN)/python -m tests.conformance.consumer_groups
-
-# Kafka Streams with group.protocol=streams, while members and nodes are killed.
-conformance-streams: $(STAMP)
-	$(BIN)/python -m tests.conformance.streams_groups
-
-# Share groups with Java, franz-go and confluent-kafka, while members and nodes are killed.
-conformance-queues: $(STAMP)
-	$(BIN)/python -m tests.conformance.queues
-
-.PHONY: conformance-registry
-conformance-registry: $(STAMP)
-	$(BIN)/python -m tests.conformance.registry
-
-# Random requests to every route of the admin API, made by schemathesis.
-conformance-admin: $(STAMP)
-	$(BIN)/python -m tests.conformance.admin_api
-
+# Write the codec, gRPC's code and the reference pages again.
 generate: $(STAMP)
 	$(BIN)/python -m broker.protocol.generator
 	$(BIN)/python -m broker.node.apis_page
@@ -183,9 +164,11 @@ fuzz: $(STAMP)
 # The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=replication, coordinators, cleaning or cluster selects a workload.
 SIM = $(BIN)/python -m tests.simulation.run $(if $(WORKLOAD),--workload $(WORKLOAD))
 
+# Run the simulator with 200 seeds.
 sim: $(STAMP)
 	$(SIM) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200))
 
+# Run the simulator with 1,000 seeds.
 sim-long: $(STAMP)
 	$(SIM) --seeds $(or $(SEEDS),1000)
 
