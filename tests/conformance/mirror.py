@@ -1,4 +1,4 @@
-"""Moves from a real Apache Kafka under load, with kill -9 on both sides: `make conformance-mirror`. Needs `java` and `mvn`.
+"""Moves from a real Apache Kafka under load, with kill -9 on both sides: `make conformance SUITE=mirror`. Needs `java` and `mvn`.
 
 Every record must be equal at its offset, and a Java and a librdkafka group must continue with nothing lost or read twice.
 `tests/integration/test_mirror_move.py` makes the same move between two Chronik clusters.

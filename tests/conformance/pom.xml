@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Fetches Kafka's own tools for `make conformance-java`; builds nothing. -->
+<!-- Fetches Kafka's own tools for `make conformance SUITE=java`; builds nothing. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>conformance</groupId>

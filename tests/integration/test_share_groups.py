@@ -1,4 +1,4 @@
-"""Share groups with confluent-kafka. `make conformance-queues` adds Java, franz-go and kill -9."""
+"""Share groups with confluent-kafka. `make conformance SUITE=queues` adds Java, franz-go and kill -9."""
 
 import time
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""A streams group on a real node, as Python sees it. `make conformance-streams` runs Kafka Streams itself."""
+"""A streams group on a real node, as Python sees it. `make conformance SUITE=streams_groups` runs Kafka Streams itself."""
 
 import socket
 import subprocess
