@@ -1,9 +1,14 @@
-"""Levels of record types. Older nodes cannot read newer types, so `Draft.use_level` allows them when all nodes know them
-(docs/formats/metadata-records.md)."""
+"""Feature levels: the formats that a cluster may store and send (docs/adr/0091).
+
+A feature that needs a new format calls `check_finalized`. Code that can choose between an old and a new format asks `is_finalized`.
+"""
 
 from __future__ import annotations
 
 from typing import Final
+
+from broker.errors import ErrorCode, KafkaError
+from broker.metadata.image import MetadataImage
 
 TASKS: Final = 1
 CREDENTIALS: Final = 2
@@ -24,5 +29,31 @@ FOLLOWER_READS: Final = 7
 MIRRORS: Final = 7
 LARGE_BATCHES: Final = 7
 
-FEATURE_LEVEL: Final = 7
-"""The highest level that this version knows. Raise it for a new record type."""
+AUTOMATIC_MAX: Final = 7
+"""Up to this level, which is that of 0.2.0, the first use raises the level (`Draft.use_level`). Above it, only an administrator does."""
+RELEASE_0_3: Final = 8
+"""All formats that 0.3.0 adds."""
+
+FEATURE_LEVEL: Final = RELEASE_0_3
+"""The highest level that this version knows. New clusters begin with it."""
+RELEASES: Final = {AUTOMATIC_MAX: "0.2.0", RELEASE_0_3: "0.3.0"}
+"""The first release that knows each level."""
+
+
+def is_finalized(image: MetadataImage, level: int) -> bool:
+    """Whether the formats of `level` may be stored and sent. Once true, it stays true."""
+    return image.feature_level >= level
+
+
+def not_finalized_text(level: int, feature: str) -> str:
+    """`feature` begins the sentence, in the singular: "Tiered storage"."""
+    return (
+        f"{feature} needs the upgrade to {RELEASES[level]} to be finalized, because older versions do not know it. "
+        "Upgrade all nodes, then run: kraft-ctl upgrade finalize"
+    )
+
+
+def check_finalized(image: MetadataImage, level: int, feature: str, code: ErrorCode = ErrorCode.UNSUPPORTED_VERSION) -> None:
+    """Raise KafkaError unless `is_finalized`. Call it on the node that has the request: an older leader of `__meta` does not check."""
+    if not is_finalized(image, level):
+        raise KafkaError(code, not_finalized_text(level, feature))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 
 from broker.metrics import Family
 from broker.security.quotas import ALL_QUOTAS
+from wal.troubles import Troubles
 
 LATENCY_BUCKETS = 28
 
@@ -58,10 +59,12 @@ class NetworkStats:
         "pushed_by_clients",
         "requests_in_flight",
         "throttled_ms",
+        "troubles",
         "unsent_bytes",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, troubles: Troubles | None = None) -> None:
+        self.troubles = troubles or Troubles()
         self.apis: dict[int, ApiStats] = {}
         self.busiest = ""  # the request that blocked the event loop longest since `take_busiest`
         self.busiest_ns = 0

@@ -237,7 +237,7 @@ class Joining:
         base = self._base
         try:
             if not base.image().cluster_id and member.meta_group.serving:
-                await base.controller.create_cluster(member.identity.cluster_id)
+                await base.controller.create_cluster(member.identity.cluster_id, FEATURE_LEVEL)
             if base.image().cluster_id:
                 await base.controller.register_broker(registration, REGISTER_TIMEOUT_MS)
                 return True

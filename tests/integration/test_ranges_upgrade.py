@@ -18,7 +18,7 @@ from tests.processes import ProcessCluster, wait_until
 def test_a_compacted_log_moves_between_versions_and_then_gets_ranges(tmp_path):
     released = older_version(tmp_path / "older", "c7e7c31e")
     cluster = ProcessCluster(tmp_path, nodes=2, environment=ENVIRONMENT)
-    new, old = cluster.nodes.values()
+    old, new = cluster.nodes.values()
     old.program = released
     values = {}
 

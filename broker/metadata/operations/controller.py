@@ -199,9 +199,9 @@ class Controller:
             self._producer_fetch = None
             fetch.set_result(failure)
 
-    async def create_cluster(self, cluster_id: str) -> None:
+    async def create_cluster(self, cluster_id: str, feature_level: int = 0) -> None:
         """Write the cluster id. Idempotent; called by the node that creates the cluster."""
-        await self.submit(CreateCluster(cluster_id), INTERNAL_TIMEOUT_MS)
+        await self.submit(CreateCluster(cluster_id, feature_level), INTERNAL_TIMEOUT_MS)
 
     async def register_broker(self, registration: RegisterBroker, timeout_ms: int = INTERNAL_TIMEOUT_MS) -> int:
         """Return the broker's generation. Raises KafkaError(INVALID_REQUEST) if the broker is permanently refused."""

@@ -14,6 +14,7 @@ from broker import settings
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
+from broker.metadata.levels import AUTOMATIC_MAX, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
@@ -87,6 +88,8 @@ class ControllerPolicy:
 
 def check_level(image: MetadataImage, level: int) -> None:
     """Raise KafkaError while a registered broker runs a version that does not know records of `level`. Once they exist, none can register."""
+    if level > AUTOMATIC_MAX:
+        check_finalized(image, level, "This feature")
     if image.feature_level >= level:
         return
     older = [str(broker.node_id) for broker in image.brokers.values() if broker.feature_level < level]

@@ -26,6 +26,7 @@ from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, Li
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions, CreateTopics, DeleteTopics, NewTopic, PartitionsSpec, TopicKey
 from broker.metadata.operations.trash import EmptyTrash, RestoreTopic
+from broker.metadata.operations.upgrade import FinalizeUpgrade
 from broker.metadata.operations.users import AlterCredentials
 from broker.settings.broker import AUTHORIZER, KEEP_DELETED
 from broker.settings.names import is_for_listeners
@@ -45,6 +46,7 @@ class CreateCluster(OperationBase, frozen=True, omit_defaults=True):
     """Write the cluster id, the first record of a cluster. The node that creates the cluster repeats it at each start, without effect."""
 
     cluster_id: str
+    feature_level: int = 0
 
     def execute(self, draft: Draft) -> OperationResult:
         existing = draft.image.cluster_id
@@ -54,6 +56,8 @@ class CreateCluster(OperationBase, frozen=True, omit_defaults=True):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"this is cluster {existing}, not {self.cluster_id}")
         if not existing:
             draft.add(r.ClusterCreated(self.cluster_id))
+            if self.feature_level:
+                draft.add(r.FeatureLevelRaised(self.feature_level))
         return OperationResult()
 
 
@@ -422,6 +426,7 @@ Operation = (
     | DeleteAcls
     | UseRanges
     | UseLevel
+    | FinalizeUpgrade
     | AlterQuotas
     | CreateToken
     | SetTokenExpiry

@@ -21,6 +21,7 @@ from broker.node.health.problems import (
     partition_problems,
     quorum_problem,
     repair_of,
+    trouble_problems,
     utc,
 )
 from broker.node.health.replacement import Replacement
@@ -65,6 +66,7 @@ class Health:
 
     def run(self, now_ms: int) -> None:
         """Watch the disk and the other nodes, and log problems. Called about twice a second."""
+        self._base.troubles.tick(now_ms)
         self.disk.run(now_ms, self._base.tasks.spawn)
         self._certificates.run(now_ms, self._base.tasks.spawn)
         if self._progress.member is not None:
@@ -178,7 +180,7 @@ class Health:
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems
-        return found + self._certificates.problems(base.wall_time_ms()) + self._stall()
+        return found + trouble_problems(base.troubles, node) + self._certificates.problems(base.wall_time_ms()) + self._stall()
 
     def _stall(self) -> list[Problem]:
         pause_ms, at_ms = self._base.watchdog.longest_pause.get()

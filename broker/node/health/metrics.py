@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import groupby
 
 from broker.coordinator.groups.lag import LagStatus
+from broker.metadata.levels import FEATURE_LEVEL, is_finalized
 from broker.metrics import COUNTER, GAUGE, HISTOGRAM, Family, Sample, counter, gauge, histogram
 from broker.network.phases import Sampler
 from broker.network.stats import ApiStats, NetworkStats
@@ -36,6 +37,10 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     """Metrics of all parts that exist already."""
     member, leader_id = progress.member, health.leader_id()
     yield from _health(health)
+    troubles = tuple(Sample({"code": code}, count) for code, count in sorted(base.troubles.counts().items()))
+    yield Family("chronik_troubles_total", COUNTER, "Work that this node has skipped, dropped or refused, by its code in /health.", troubles)
+    finalized = is_finalized(base.image(), FEATURE_LEVEL)
+    yield gauge("chronik_upgrade_finalized", "0 from an upgrade until kraft-ctl upgrade finalize, otherwise 1.", finalized)
     yield gauge("chronik_cluster_nodes", "Nodes registered in the cluster.", len(base.image().brokers))
     yield gauge("kraft_leader_id", "Node id of the leader of the metadata, 0 when none is known.", max(0, leader_id))
     if member is not None:

@@ -11,6 +11,7 @@ import msgspec
 from broker.config import WORKER_STRIDE
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
+from wal.troubles import Troubles
 
 MIB = 1 << 20
 DEGRADED, UNHEALTHY = "degraded", "unhealthy"
@@ -127,6 +128,17 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
         if removed := missing.keys() - image.brokers.keys():
             action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: kraft-ctl rebalance"
         found.append(Problem("under_replicated_partitions", DEGRADED, text, action))
+    return found
+
+
+def trouble_problems(troubles: Troubles, node: int) -> list[Problem]:
+    """What the parts of a node have reported. Of many cases of one kind, the first are shown."""
+    found = []
+    for kind, reasons in troubles.shown().items():
+        shown = reasons[:NAMES_MAX]
+        if len(reasons) > NAMES_MAX:
+            shown[-1] += f" (and {len(reasons) - NAMES_MAX} more like this)"
+        found += [Problem(kind.code, UNHEALTHY if kind.unhealthy else DEGRADED, reason, kind.action, node) for reason in shown]
     return found
 
 

@@ -33,6 +33,7 @@ from wal.logs.store import WalStore
 from wal.metrics import Histogram
 from wal.segments.rewriting import WORK_DIRECTORY
 from wal.settings import profile_limits
+from wal.troubles import Troubles
 from wal.twofold import copy_of, read_twofold
 
 INCARNATION_FILE = "incarnation"
@@ -45,6 +46,7 @@ class NodeBase:
     def __init__(self, config: NodeConfig, environment: Environment) -> None:
         self.descriptors = raise_descriptor_limit()
         self.config = config
+        self.troubles = Troubles()
         self.node_id = config.node_id
         self.settings = LiveSettings(static_settings(config), config.node_id)
         self.clock, self.wall_time_ms = environment.clock, environment.wall_time_ms
@@ -65,7 +67,7 @@ class NodeBase:
         start = environment.start_helper
         self.start_helper = partial(start, f"{self.directory}/{WORK_DIRECTORY}") if start is not None else None
         self.random = environment.random
-        self.stats = NetworkStats()
+        self.stats = NetworkStats(self.troubles)
         self.sampler = Sampler()
         self.flush_ms = Histogram(FLUSH_BUCKETS_MS)
         self.slowest_flush = RecentMaximum(self.clock)

@@ -33,6 +33,7 @@ from raft.core.core import Role
 from raft.core.membership import Membership
 from wal.entry import META_GROUP, group_id
 from wal.metrics import Histogram
+from wal.troubles import Trouble
 
 ORDERS = bytes(15) + b"\x07"
 
@@ -61,6 +62,7 @@ def node(tmp_path):
     produce = stats.api(0, "Produce")
     produce.requests += 1
     produce.observe(1_500_000)
+    stats.troubles.report(Trouble("passing", "wait", after_ms=1), "one failure")
     sampler = Sampler()
     sampler.histograms["Produce", "fsync"].observe(700)
     store = SimpleNamespace(
@@ -86,6 +88,7 @@ def node(tmp_path):
         wall_time_ms=lambda: 1_800_000_000_000,
         store=store,
         stats=stats,
+        troubles=stats.troubles,
         sampler=sampler,
         flush_ms=Histogram((1, 10)),
         pressure=SimpleNamespace(times_paused=0),
