@@ -34,6 +34,7 @@ class Context:
         self.peers: dict[int, Peer] = {}  # nodes in the metadata and connected nodes: our metadata may not have the newest node yet
         self.timers = Timers()
         self.stopped = False
+        self.limping = False  # the disk of this node is much slower than those of its peers, so they should win elections
         self.turn_scheduled = False
         self.touched: dict[GroupId, None] = {}
         self.dirty: list[GroupId] = []

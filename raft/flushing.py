@@ -12,7 +12,7 @@ from collections.abc import Callable
 from raft.context import Context
 from raft.core.message import Message, MessageType
 from raft.group import RaftGroup
-from raft.peer import Peer
+from raft.peer import NEVER, Peer
 from raft.post import Post
 from wal.api import Flush, Job, WalStore
 from wal.entry import GroupId
@@ -46,12 +46,14 @@ class Flushing:
         "_gather_ms",
         "_groups",
         "_job",
+        "_longest_ms",
         "_on_flush",
         "_post",
         "_report_at_ms",
         "_retry_at_ms",
         "_sealed",
         "_started_ms",
+        "_starved_ms",
         "_store",
         "_waiting",
     )
@@ -69,6 +71,8 @@ class Flushing:
         self._on_flush = on_flush
         self._job: Flush | None = None
         self._started_ms = 0
+        self._starved_ms = NEVER  # since when the next flush waits for room in the journal
+        self._longest_ms = NEVER  # see `take_longest_ms`
         self._sealed = False
         self._background: Job | None = None
         self._report_at_ms = 0
@@ -95,6 +99,15 @@ class Flushing:
         """How long the running flush has taken so far."""
         return self._clock.now_ms() - self._started_ms if self._job is not None else 0
 
+    def take_longest_ms(self) -> int:
+        """Return the longest flush since the last call, NEVER if there was none. One that still runs, or waits for room in the journal, counts."""
+        longest_ms, self._longest_ms = self._longest_ms, NEVER
+        if self._job is not None:
+            return max(longest_ms, self.running_ms)
+        if self._starved_ms != NEVER and self._store.has_staged() and not self._store.disk_full:
+            return max(longest_ms, self._clock.now_ms() - self._starved_ms)
+        return longest_ms
+
     def promise(self, group: RaftGroup, messages: list[Message]) -> None:
         """Send `messages` when everything staged so far is durable."""
         self._waiting.extend([(group, message) for message in messages])
@@ -117,7 +130,10 @@ class Flushing:
             return
         job = store.next_flush()
         if job is None:
+            if self._starved_ms == NEVER:
+                self._starved_ms = self._clock.now_ms()
             return  # the journal is full; background work frees space
+        self._starved_ms = NEVER
         self._job = job
         self._sealed = self._sealed and not job.size_bytes  # a seal is a flush without entries
         self._started_ms = self._clock.now_ms()
@@ -135,7 +151,10 @@ class Flushing:
                 raise error
             job.complete()
             self._job = None
-            self._on_flush(self._clock.now_ms() - self._started_ms, job.size_bytes)
+            took_ms = self._clock.now_ms() - self._started_ms
+            if took_ms > self._longest_ms:
+                self._longest_ms = took_ms
+            self._on_flush(took_ms, job.size_bytes)
             # Peers send more data only when these numbers rise. If memory is full, they stay until there is room.
             for peer, number in seen if complete or store.memory_bytes <= store.memory_limit_bytes else ():
                 peer.data_flushed = max(peer.data_flushed, min(number, peer.data_seen))
