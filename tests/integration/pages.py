@@ -7,7 +7,8 @@ The page shows either a local cluster (`chronik-server dev`), or an installed on
 
 - The line `# on node 2` chooses the machine of the commands after it.
 - `systemctl` starts and stops the process of that node, and `journalctl` prints its log.
-- The invisible comment `<!-- scene: kill node 3 -->` causes the situation that a page is about. A visible line `# kill node 3` does the same.
+- The invisible comment `<!-- scene: kill node 3 -->` causes the situation that a page is about. All set-up belongs in scenes, because
+  readers copy what is visible. `tests/unit/test_page_steps.py` checks that.
 """
 
 from __future__ import annotations
@@ -110,10 +111,7 @@ class Runner:
     def _step(self, step: str) -> str:
         first, _, expected = step.partition("\n")
         if first.startswith("# "):
-            if on := re.match(r"# on node (\d+)", first):
-                self._node = self.cluster.nodes[int(on[1])]
-            else:
-                self._play(first[2:])
+            self._node = self.cluster.nodes[int(first.removeprefix("# on node "))]
             return step
         if service := SYSTEMCTL.match(first):
             if service[1] != "start":

@@ -22,7 +22,7 @@ def verify(path: Path) -> tuple[int, str]:
 def test_a_backup_has_all_workers_and_comes_up(tmp_path: Path) -> None:
     home, copy = tmp_path / "home", tmp_path / "check"
     home.mkdir()
-    save, restore, unpack = (line[2:] for line in PAGE.splitlines() if line.startswith("$ ") and "backup-1" in line)
+    save, unpack, restore = (line[2:] for line in PAGE.splitlines() if line.startswith("$ ") and "backup-1" in line)
 
     def run(command: str) -> None:
         assert command.count("/var/") == command.count("/var/lib/chronik")

@@ -30,12 +30,16 @@ def test_the_page_about_moving(tmp_path, request):
         def _addresses(self):
             return [*super()._addresses(), ("kafka1:9092", source.bootstrap)]
 
+    def write(expected, code):
+        assert expected in ctl(target, "produce orders --partition 0", "mocha\n", code)
+
     with chronik(tmp_path / "old", 1) as source, chronik(tmp_path / "new", 1) as target:
         ctl(source, "topic create orders --partitions 3 --config unclean.leader.election.enable=true")
         ctl(source, "topic create _schemas --config cleanup.policy=compact")
         ctl(source, "produce orders --partition 0", "espresso\nlatte\ncortado\n")
         ctl(source, "group reset billing --topic orders --to-offset 2")
-        Moving(target, tmp_path, {}, request.config.getoption("--rewrite-golden", default=False)).run(
+        scenes = {"a write is refused": lambda _: write("read-only copy", 1), "a producer continues": lambda _: write("from offset 3", 0)}
+        Moving(target, tmp_path, scenes, request.config.getoption("--rewrite-golden", default=False)).run(
             ROOT / "docs" / "guides" / "moving-from-kafka.md"
         )
         assert "the source is this cluster" in ctl(target, f"mirror create self --from {target.bootstrap}", code=2)

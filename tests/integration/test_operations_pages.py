@@ -19,7 +19,6 @@ from tests.unit.test_deploy import named_metrics
 FOLDER = ROOT / "docs" / "operations"
 PAGES = (
     "README",
-    "tuning",
     "damaged-or-stuck",
     "no-leader",
     "replication-lag",
@@ -79,11 +78,20 @@ def make_second_topic(cluster: ProcessCluster) -> None:
         make_topic(cluster, "payments", 3)
 
 
+def catch_up(cluster: ProcessCluster) -> None:
+    assert kraft_ctl(cluster, "group", "reset", "billing", "--topic", "orders", "--to-latest").returncode == 0
+
+
+def write_orders(cluster: ProcessCluster) -> None:
+    producer = producer_of(cluster)
+    for partition in range(3):
+        produce(producer, "orders", [b"espresso"] * 10, partition=partition)
+
+
 def leave_unread(cluster: ProcessCluster) -> None:
     """A group has read everything, then each partition gets new records."""
-    assert kraft_ctl(cluster, "group", "reset", "billing", "--topic", "orders", "--to-latest").returncode == 0
-    for partition in range(3):
-        produce(producer_of(cluster), "orders", [b"espresso"] * 10, partition=partition)
+    catch_up(cluster)
+    write_orders(cluster)
 
 
 def scenes(cluster: ProcessCluster) -> dict[str, Callable[[int], object]]:
@@ -140,6 +148,9 @@ def scenes(cluster: ProcessCluster) -> dict[str, Callable[[int], object]]:
 
     return {
         "kill": kill,
+        "start": lambda number: nodes[number].start(),
+        "producers write": lambda _: write_orders(cluster),
+        "the group catches up": lambda _: catch_up(cluster),
         "kill the leader": kill_leader,
         "lose the data of": lose_data,
         "change much without": change_much,
