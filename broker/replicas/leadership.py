@@ -31,6 +31,8 @@ CALL_TIMEOUT_MS = 2_000
 HOLD_MS = 600_000
 """How long a leadership that an operator has moved stays where it is."""
 HOLD_GROUPS_MAX = 10_000
+AVOID_MS = 4_000
+"""How long a node's report that it limps is valid."""
 HAND_OVER_ALL_MS, HAND_OVER_MS = 4_000, 1_000
 """Time of a stopping node to start the transfers of all its leaderships, and then to wait for the last ones."""
 ELECTIONS_FIRST_MS = 30_000
@@ -42,7 +44,7 @@ POLL_S = 0.02
 class Leadership:
     """One per node."""
 
-    __slots__ = ("_busy_since_ms", "_driver", "_image", "_leaders", "_links", "_reconciler", "_seen", "_settings", "_tasks")
+    __slots__ = ("_avoided", "_busy_since_ms", "_driver", "_image", "_leaders", "_links", "_reconciler", "_seen", "_settings", "_tasks")
 
     def __init__(
         self,
@@ -60,8 +62,16 @@ class Leadership:
         self._links = links
         self._tasks = tasks
         self._reconciler = Reconciler()
+        self._avoided: dict[int, int] = {}  # node -> until when
         self._busy_since_ms = math.inf
         self._seen: tuple[object, int, frozenset[int]] | None = None  # topics, version of the leaders and live nodes at the last check of leaderships
+
+    def avoid(self, node: int) -> None:
+        """The node limps: return no leadership to it for AVOID_MS."""
+        self._avoided[node] = self._driver.clock.now_ms() + AVOID_MS
+
+    def avoided(self, now_ms: int) -> frozenset[int]:
+        return frozenset(node for node, until_ms in self._avoided.items() if until_ms > now_ms)
 
     def reconcile(self, now_ms: int) -> Steps[None]:
         """Plan and start the next steps for `__meta` and for all leaderships. Part of a job of `Housekeeping` on the leader of `__meta`."""
@@ -73,7 +83,8 @@ class Leadership:
             return
         fit: list[Displaced] = []
         partitions = 0
-        seen = image.topics, self._leaders.version, alive
+        sound = alive - self.avoided(now_ms)
+        seen = image.topics, self._leaders.version, sound
         looks = self._may_move_leaders(seen)
         for topic in image.topics.values() if looks else ():
             for partition in topic.partitions:
@@ -81,7 +92,7 @@ class Leadership:
                 if not partitions % ELEMENTS_PER_STEP:
                     yield ELEMENTS_PER_STEP
                 leader, _ = self._leaders.leader_of(partition.group_id)
-                if leader == partition.replicas[0] or partition.replicas[0] not in alive:
+                if leader == partition.replicas[0] or partition.replicas[0] not in sound:
                     self._reconciler.forget_failures(partition.group_id)
                 elif found := displaced(topic, partition, leader, self._leaders.isr_of(partition.group_id), alive):
                     fit.append(found)
@@ -122,8 +133,12 @@ class Leadership:
 
     def _transfer(self, group_id: GroupId, target: int) -> None:
         group = self._driver.groups.get(group_id)
-        if group is not None and group.serving:
+        if group is not None and group.serving and not self._is_stalled(target):  # records would wait for a transfer that cannot end
             group.transfer_leadership(target)
+
+    def _is_stalled(self, node: int) -> bool:
+        peer = self._driver.peers.get(node)
+        return peer is not None and peer.stalled
 
     async def _ask_transfer(self, step: TransferLeader) -> None:
         payload = step.group + step.target.to_bytes(8, "big")
@@ -161,9 +176,11 @@ class Leadership:
         """Transfer all leaderships before this node stops, so that clients need not wait for an election timeout."""
         driver = self._driver
         alive = alive_nodes(driver) - {driver.identity.node}
+        avoided = self.avoided(driver.clock.now_ms())
 
         def best_follower(group: RaftGroup) -> int | None:
             candidates = [replica for replica in group.core.membership.voters if node_of(replica) in alive]
+            candidates = [replica for replica in candidates if node_of(replica) not in avoided and group.is_caught_up(replica)] or candidates
             return node_of(max(candidates, key=lambda replica: group.core.progress[replica].match_index)) if candidates else None
 
         led = [group for group in driver.groups.values() if group.serving]

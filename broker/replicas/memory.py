@@ -22,7 +22,7 @@ SHRINK_EVERY_MS, SHRINK_BYTES = 250, 32 << 20
 class MemoryWatch:
     """One per node. Called at each flush and whenever partitions take or propose batches."""
 
-    __slots__ = ("_account", "_clock", "_pressure", "_store", "_waiting", "pending_bytes", "pending_bytes_max")
+    __slots__ = ("_account", "_clock", "_drained", "_pressure", "_store", "_waiting", "pending_bytes", "pending_bytes_max")
 
     def __init__(
         self, store: WalStore, pressure: Pressure, clock: Clock, account: MemoryAccount, pending_bytes_max: int = PENDING_LIMIT_BYTES
@@ -33,6 +33,7 @@ class MemoryWatch:
         self._clock = clock
         self._account = account
         self._waiting = False
+        self._drained = False
         self.pending_bytes = 0
         self.pending_bytes_max = pending_bytes_max
 
@@ -42,10 +43,18 @@ class MemoryWatch:
         if (delta > 0) != self._pressure.paused:
             self.check()
 
+    def set_drained(self, drained: bool) -> None:
+        """A node that has handed over all leaderships pauses nobody: producers must get the error that sends them to the new leaders."""
+        if drained != self._drained:
+            self._drained = drained
+            self.check()
+
     def check(self) -> None:
         store, pressure = self._store, self._pressure
         self._account.set(store.memory_bytes + store.overhead_bytes() + store.cache.size_bytes + self.pending_bytes)
-        if pressure.paused:
+        if self._drained:
+            pressure.set(False)
+        elif pressure.paused:
             if not store.memory_is_short() and self.pending_bytes < self.pending_bytes_max // 2:
                 pressure.set(False)
         elif store.memory_bytes > store.memory_limit_bytes or self.pending_bytes > self.pending_bytes_max:

@@ -64,7 +64,10 @@ def test_one_slow_disk_does_not_delay_acknowledgements(cluster: ProcessCluster, 
     producer = producer_of(cluster)
     produce(producer, topic, [b"warm"] * 3)
     delay(cluster, [leader if slow_leader else followers[0]])
-    wait_until("acknowledgements without the slow disk", lambda: cluster.wait_leader(topic) == leader and overtakes_slow_disks(producer, topic))
+    wait_until("acknowledgements without the slow disk", lambda: overtakes_slow_disks(producer, topic))
+    if slow_leader:
+        wait_until("another leader", lambda: seconds_to_produce(producer, topic) and cluster.wait_leader(topic) != leader)
+        assert "disk_limping" in cluster.nodes[leader].get("/health")[1]
 
 
 def test_acks_1_waits_for_a_disk_but_not_for_the_followers(cluster: ProcessCluster) -> None:

@@ -78,6 +78,7 @@ class SimDisk:
         self._scheduler = scheduler
         self._clock = clock
         self.slow_us = 0  # fault: added to every flush
+        self.hung = False  # fault: no job runs
         self.out: dict[str, Any] = {}  # kind -> running job, which a crash may interrupt
         self.writing_reads: dict[type, str] = {}  # kinds of the read jobs that also write
 
@@ -115,6 +116,9 @@ class SimDisk:
             self.out[kind] = job
 
         def work() -> None:
+            if self.hung:
+                self._scheduler.at(50_000, lambda: self._clock.run(work))
+                return
             error: BaseException | None = None
             try:
                 job.run()

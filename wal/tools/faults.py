@@ -4,6 +4,7 @@
 each operation that it can affect, so a test can change it at any time:
 
 - `flush_delay_ms`: delay of every fdatasync
+- `hung`: every write and fdatasync waits until this fault ends
 - `fsync_error`: every fdatasync fails with EIO
 - `free_bytes`: upper limit of the reported free space; at 0 no file can grow
 - `skip_fsync`: no fsync, and new journal files are sparse; for tests that do not need their data after a power failure
@@ -37,6 +38,7 @@ class Faults(NamedTuple):
     fsync_error: bool = False
     free_bytes: int | None = None
     skip_fsync: bool = False
+    hung: bool = False
 
 
 class FaultFile:
@@ -54,6 +56,11 @@ class FaultFile:
             pass  # the test is writing the file; keep the last faults
         return self._faults
 
+    def wait_while_hung(self) -> Faults:
+        while (faults := self.now()).hung:
+            time.sleep(0.02)
+        return faults
+
 
 class FaultyFile(RealFile):
     """A file with the faults of the control file."""
@@ -65,7 +72,7 @@ class FaultyFile(RealFile):
         self._faults = faults
 
     def fdatasync(self) -> None:
-        faults = self._faults.now()
+        faults = self._faults.wait_while_hung()
         if faults.flush_delay_ms:
             time.sleep(faults.flush_delay_ms / 1000)
         if faults.fsync_error:
@@ -78,7 +85,7 @@ class FaultyFile(RealFile):
         self.fdatasync()
 
     def pwrite(self, data: Buffer, position: int) -> None:
-        faults = self._faults.now()
+        faults = self._faults.wait_while_hung()
         size = self.size()
         if faults.free_bytes == 0 and position + len(data) > size:
             raise OSError(errno.ENOSPC, "No space left on device (injected)", self.path)

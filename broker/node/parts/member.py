@@ -46,6 +46,7 @@ from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from broker.replicas.repair import DamagedFiles, Repair
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Limits, ProgressFile, Scrubbing
+from broker.replicas.slow_disk import METHOD_LIMPING, SlowDisk
 from broker.replicas.starts import LogStarts
 from broker.replicas.table import Replicas
 from broker.replicas.throttling import METHOD_SHARE, Throttling
@@ -130,6 +131,7 @@ class Member:
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
         self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
         self._full_disk = FullDisk(store, self.driver, base.leaders, self.leadership, base.links, base.tasks)
+        self.slow_disk = SlowDisk(self.driver, self.leadership, memory, base.links, base.tasks, base.troubles)
         self._unreachable = UnreachableLeaders(
             base.leaders, lambda: alive_nodes(self.driver), lambda: frozenset(self.driver.peers), base.links, base.tasks
         )
@@ -153,7 +155,7 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional.append(self.shares.table.sweep)
+        optional += [self.shares.table.sweep, self.slow_disk.run]
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
     def _serve_calls(self, links: Links) -> None:
@@ -163,6 +165,7 @@ class Member:
         links.serve(METHOD_IS_MEMBER, self._reassignments.serve_is_member)
         links.serve(METHOD_COMPACTED, self._agreement.serve)
         links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
+        links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 
     def _mirror_context(self, base: NodeBase, ends: PartitionEnds) -> MirrorContext:
