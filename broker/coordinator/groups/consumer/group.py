@@ -1,7 +1,6 @@
 """State of a consumer group, and the changes to it with their records. `heartbeat` and `classic` handle the requests.
 
-`epoch` rises when members, subscriptions or topics change. The assignor then computes a target for each member, and `target_epoch` follows. Each
-member moves to its target with its own heartbeats (`Member.next_step`), so no member waits for the whole group.
+`epoch` rises when members, subscriptions or topics change.
 """
 
 from __future__ import annotations
@@ -17,44 +16,39 @@ from broker.coordinator.groups.consumer.conversion import members_of
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, Current, Details, Member, Partition, Progress
 from broker.coordinator.groups.consumer.records import RecordType
 from broker.coordinator.groups.consumer.subscriptions import Subscriptions, discount
+from broker.coordinator.groups.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.group import Group
-from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
+from broker.coordinator.groups.managed_group import Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.members import MEMBER_BYTES
 from broker.coordinator.groups.membership import Steps
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.reader import RecordFormatError
 from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
-from broker.settings.groups import GroupSettings
 
 NAME_MEMORY_BYTES, PARTITION_MEMORY_BYTES = 100, 250
-SESSION, REBALANCE = "session", "rebalance"
-"""Timers of a member: for its next heartbeat, and for what the coordinator has asked it to do."""
 _MEMBER_RECORDS = (RecordType.CURRENT, RecordType.TARGET, RecordType.DETAILS)
 _NOBODY = Details()
 
 
-class ConsumerGroup(ManagedGroup):
-    """`statics`: members by instance id. `strategies`: how many of the `classic_count` classic members offer each.
+class ConsumerGroup(EpochGroup[Member]):
+    """`strategies`: how many of the `classic_count` classic members offer each.
 
     `taken`: how many members hold each partition. Invariant: one, unless a classic group came with two owners.
     """
 
     group_type = "consumer"
+    work = "partitions"
     record_types = frozenset(RecordType)
 
     def __init__(self, group_id: str, surroundings: Surroundings, schedule: Schedule) -> None:
         super().__init__(group_id, surroundings, schedule)
-        self.epoch = self.target_epoch = 1
-        self.members: dict[str, Member] = {}
-        self.statics: dict[str, Member] = {}
         self.subscriptions = Subscriptions()
         self.taken: Counter[Partition] = Counter()
         self.strategies: Counter[str] = Counter()
         self.classic_count = 0
         self.waiting_count = 0  # members whose progress is WAITING
-        self._changed = False  # the running operation must raise the epoch
-        self._target_timestamp_ms = self._next_target_ms = self._members_bytes = 0
+        self._members_bytes = 0
 
     def load(self, stored: Iterable[StoredRecord]) -> None:
         for record_type, name, value in stored:
@@ -93,22 +87,13 @@ class ConsumerGroup(ManagedGroup):
             self._add(one)
         self._changed = True
 
-    def setting(self, name: str) -> int:
-        return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings).number(name)
+    def _is_replaceable(self, static: Member) -> bool:
+        return static.details.classic is not None or super()._is_replaceable(static)
 
     def assignor_name(self) -> str:
         """The one that most members ask for."""
         votes = Counter(member.details.assignor for member in self.members.values())
         return max(offered_assignors(self.surroundings.settings), key=votes.__getitem__)
-
-    def member(self, member_id: str, instance_id: str | None = None) -> Member:
-        """Return the member that a request names. Raises KafkaError."""
-        member = self.members.get(member_id) if instance_id is None else self.statics.get(instance_id)
-        if member is None:
-            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, "The group has no such member; join again.")
-        if member.member_id != member_id:
-            raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "Another member uses this group.instance.id now.")
-        return member
 
     def admit(self, member_id: str, details: Details, known: Member | None) -> Member:
         """Add a member, or update the `known` one. A static member that has restarted gets the new id. Raises KafkaError before any change."""
@@ -214,13 +199,8 @@ class ConsumerGroup(ManagedGroup):
 
     def extend_session(self, member: Member) -> None:
         classic = member.details.classic
-        timeout_ms = classic.session_timeout_ms if classic is not None else self.setting("consumer.session.timeout.ms")
+        timeout_ms = classic.session_timeout_ms if classic is not None else self.settings().number("consumer.session.timeout.ms")
         self.later((SESSION, member.member_id), timeout_ms, partial(self.remove, member))
-
-    def expect_reaction(self, member: Member) -> None:
-        """Start the member's rebalance timeout, unless it is running."""
-        if not self.has_timer((REBALANCE, member.member_id)):
-            self.later((REBALANCE, member.member_id), member.details.rebalance_timeout_ms, partial(self.remove, member))
 
     def maybe_set_matches(self, pattern: str, names: frozenset[str]) -> bool:
         """Store the topics of a regular expression. Returns False if there is no room."""
@@ -248,7 +228,7 @@ class ConsumerGroup(ManagedGroup):
             self._assign()
 
     def _assign(self) -> None:
-        self._next_target_ms = self.surroundings.clock.now_ms() + (self.setting("consumer.assignment.interval.ms") if self.members else 0)
+        self._next_target_ms = self.surroundings.clock.now_ms() + (self.settings().number("consumer.assignment.interval.ms") if self.members else 0)
         topics = self.subscriptions.topics
         added = sum(topic.partitions for topic in topics.values()) - self._target_count()
         if added > 0 and not self._may_grow(0, PARTITION_MEMORY_BYTES * added):
@@ -276,39 +256,13 @@ class ConsumerGroup(ManagedGroup):
         if current is not member.current and current != member.current:
             self.set_current(member, current._replace(previous_epoch=client_epoch))
 
-    def state_name(self) -> str:
-        if not self.members:
-            return "Empty"
-        if self.epoch != self.target_epoch:
-            return "Assigning"
-        return "Stable" if all(member.has_reached(self.target_epoch) for member in self.members.values()) else "Reconciling"
-
-    def member_count(self) -> int:
-        return len(self.members)
-
     def memory_bytes(self) -> int:
         matches = sum(map(len, self.subscriptions.matches.values()))
         return self._members_bytes + NAME_MEMORY_BYTES * matches + PARTITION_MEMORY_BYTES * max(self._target_count(), len(self.taken))
 
-    def empty_since_ms(self) -> int:
-        return self._target_timestamp_ms
-
-    def check_commit(
-        self, generation_id: int, member_id: str, instance_id: str | None, transactional: bool, offsets: Mapping[tuple[str, int], StoredOffset]
-    ) -> None:
-        """An older epoch is accepted for partitions that the member has held since then (KIP-1251)."""
-        if generation_id < 0 and (not self.members or (transactional and not member_id and instance_id is None)):
-            return
-        member = self.member(member_id)
-        current = member.current
-        if generation_id == current.epoch:
-            return
-        if not all(current.held_in((value.topic_id, number), generation_id) for (_, number), value in offsets.items()):
+    def _check_held(self, member: Member, epoch: int, offsets: Mapping[tuple[str, int], StoredOffset]) -> None:
+        if not all(member.current.held_in((value.topic_id, number), epoch) for (_, number), value in offsets.items()):
             raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH if member.details.classic is None else ErrorCode.ILLEGAL_GENERATION)
-
-    def check_fetch(self, member_id: str | None, member_epoch: int) -> None:
-        if member_epoch >= 0 and self.member(member_id or "").current.epoch != member_epoch:
-            raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH)
 
     def not_subscribed(self, topics: Iterable[str]) -> Steps[set[str] | None]:
         yield from ()

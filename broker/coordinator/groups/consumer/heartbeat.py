@@ -45,7 +45,7 @@ def heartbeat(request: Heartbeat, group: ConsumerGroup) -> HeartbeatResult:
     """Raises KafkaError."""
     if request.epoch < JOIN_EPOCH:
         return _leave(request, group)
-    known = _predecessor(request, group) if request.epoch == JOIN_EPOCH else _sender(request, group)
+    known = group.sender(request.member_id, request.instance_id, request.epoch, lambda one: one.current.held().issuperset(request.owned or ()))
     before = known.details if known is not None else Details()
     details = _updated(request, Details(request.instance_id) if request.epoch == JOIN_EPOCH else before)
     if request.assignor is not None and request.assignor not in (offered := offered_assignors(group.surroundings.settings)):
@@ -68,31 +68,6 @@ def heartbeat(request: Heartbeat, group: ConsumerGroup) -> HeartbeatResult:
     return HeartbeatResult(member.member_id, new.epoch, _interval_ms(group, member), new.assigned if changed or may_have_missed else None)
 
 
-def _predecessor(request: Heartbeat, group: ConsumerGroup) -> Member | None:
-    """The member whose place a joining client takes: itself, or a static member that has left."""
-    same = group.members.get(request.member_id)
-    if same is not None:
-        if same.details.instance_id != request.instance_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "A member cannot change its InstanceId; join with a new MemberId.")
-        return same
-    static = group.statics.get(request.instance_id) if request.instance_id is not None else None
-    if static is not None and static.current.epoch != STATIC_LEAVE_EPOCH and static.details.classic is None:
-        text = "Another member uses this group.instance.id. Stop it, or wait until its session has expired."
-        raise KafkaError(ErrorCode.UNRELEASED_INSTANCE_ID, text)
-    return static
-
-
-def _sender(request: Heartbeat, group: ConsumerGroup) -> Member:
-    member = group.member(request.member_id, request.instance_id)
-    current = member.current
-    if request.epoch != current.epoch:
-        missed_response = request.epoch == current.previous_epoch and current.held().issuperset(request.owned or ())
-        if not missed_response:
-            text = f"The member has epoch {current.epoch}, not {request.epoch}. It must give up its partitions and join again."
-            raise KafkaError(ErrorCode.FENCED_MEMBER_EPOCH, text)
-    return member
-
-
 def _updated(request: Heartbeat, old: Details) -> Details:
     return Details(
         old.instance_id,
@@ -107,7 +82,7 @@ def _updated(request: Heartbeat, old: Details) -> Details:
 
 
 def _interval_ms(group: ConsumerGroup, member: Member) -> int:
-    interval_ms = group.setting("consumer.heartbeat.interval.ms")
+    interval_ms = group.settings().number("consumer.heartbeat.interval.ms")
     if member.current.progress is Progress.WAITING:
         return min(interval_ms, max(WAITING_INTERVAL_MS, group.waiting_count))
     if group.epoch != group.target_epoch or group.has_timer(("search", member.details.pattern)):

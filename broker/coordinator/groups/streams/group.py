@@ -1,6 +1,6 @@
 """State of a streams group, and the changes to it with their records. `heartbeat` handles the requests.
 
-`epoch` rises when members, topics or the settings for standby copies change. Targets and member epochs follow as in a consumer group.
+`epoch` rises when members, topics or the settings for standby copies change.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 
 from broker.coordinator.groups.config import MEMBERS_MAX
-from broker.coordinator.groups.consumer.group import REBALANCE, SESSION
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, Progress
 from broker.coordinator.groups.consumer.records import read_epoch, write_epoch
+from broker.coordinator.groups.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.group import Group
-from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
+from broker.coordinator.groups.managed_group import Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.members import MEMBER_BYTES
 from broker.coordinator.groups.membership import Steps
 from broker.coordinator.groups.records import StoredOffset
@@ -28,34 +28,30 @@ from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
 from broker.protocol._generated.streams_group_heartbeat import Topology
 from broker.settings import int_setting
-from broker.settings.groups import GroupSettings
 
 COPY_MEMORY_BYTES, ENTRY_MEMORY_BYTES = 500, 200
 _MEMBER_RECORDS = (RecordType.CURRENT, RecordType.TARGET, RecordType.DETAILS)
 
 
-class StreamsGroup(ManagedGroup):
-    """`statics`: members by instance id. `shutdown_by`: the member that has asked all to stop; it is not stored.
+class StreamsGroup(EpochGroup[Member]):
+    """`shutdown_by`: the member that has asked all to stop; it is not stored.
 
     `_holders`: ids of the members with a copy of each task. Invariant: at most one of these copies is active.
     """
 
     group_type = "streams"
+    work = "tasks"
     record_types = frozenset(RecordType)
 
     def __init__(self, group_id: str, surroundings: Surroundings, schedule: Schedule) -> None:
         super().__init__(group_id, surroundings, schedule)
-        self.epoch = self.target_epoch = 1
         self.application = Application(Topology())
         self.standbys = Standbys()
-        self.members: dict[str, Member] = {}
-        self.statics: dict[str, Member] = {}
         self.shutdown_by: str | None = None
         self.first_target_ms = 0  # end of the initial delay
         self._last_topology = b""  # encoded, while the group is empty
         self._holders: dict[Task, set[str]] = {}
-        self._changed = False  # the running operation must raise the epoch
-        self._topics_hash = self._target_timestamp_ms = self._next_target_ms = 0
+        self._topics_hash = 0
 
     def load(self, stored: Iterable[StoredRecord]) -> None:
         for record_type, name, value in stored:
@@ -91,18 +87,6 @@ class StreamsGroup(ManagedGroup):
     def adopt(self, classic: Group) -> None:
         text = "A classic group cannot become a streams group while it has members. Stop them, and wait until their sessions have expired."
         raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, text)
-
-    def settings(self) -> GroupSettings:
-        return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings)
-
-    def member(self, member_id: str, instance_id: str | None = None) -> Member:
-        """Return the member that a request names. Raises KafkaError."""
-        member = self.members.get(member_id) if instance_id is None else self.statics.get(instance_id)
-        if member is None:
-            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, "The group has no such member; join again.")
-        if member.member_id != member_id:
-            raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "Another member uses this group.instance.id now.")
-        return member
 
     def admit(self, member_id: str, details: Details, known: Member | None, topology: Topology | None) -> Member:
         """Add a member, or update the `known` one. A static member that has restarted gets the new id. Raises KafkaError before any change."""
@@ -216,7 +200,7 @@ class StreamsGroup(ManagedGroup):
             self.application.forget_endpoints()
         self.cancel((REBALANCE, member.member_id))
         if current.progress is Progress.REVOKING:
-            self.later((REBALANCE, member.member_id), member.details.rebalance_timeout_ms, partial(self.remove, member))
+            self.expect_reaction(member)
 
     def maybe_raise_epoch(self) -> None:
         """Call it after `admit`."""
@@ -259,16 +243,7 @@ class StreamsGroup(ManagedGroup):
         return True
 
     def state_name(self) -> str:
-        if not self.members:
-            return "Empty"
-        if self.application.layout.problem is not None:
-            return "NotReady"
-        if self.epoch != self.target_epoch:
-            return "Assigning"
-        return "Stable" if all(member.has_reached(self.target_epoch) for member in self.members.values()) else "Reconciling"
-
-    def member_count(self) -> int:
-        return len(self.members)
+        return "NotReady" if self.members and self.application.layout.problem is not None else super().state_name()
 
     def memory_bytes(self) -> int:
         members = self.members.values()
@@ -276,27 +251,14 @@ class StreamsGroup(ManagedGroup):
         reports = sum(len(member.offsets) + len(member.end_offsets) for member in members)
         return self.application.memory_bytes() + sum(map(self._size_of, members)) + COPY_MEMORY_BYTES * copies + ENTRY_MEMORY_BYTES * reports
 
-    def empty_since_ms(self) -> int:
-        return self._target_timestamp_ms
-
-    def check_commit(
-        self, generation_id: int, member_id: str, instance_id: str | None, transactional: bool, offsets: Mapping[tuple[str, int], StoredOffset]
-    ) -> None:
-        """An older epoch is accepted for the inputs of tasks that have been active on the member since then."""
-        if generation_id < 0 and (not self.members or (transactional and not member_id and instance_id is None)):
-            return
-        current = self.member(member_id).current
-        if generation_id == current.epoch:
-            return
+    def _check_held(self, member: Member, epoch: int, offsets: Mapping[tuple[str, int], StoredOffset]) -> None:
+        """A member holds the inputs of its active tasks."""
+        current = member.current
         for topic, number in offsets:
             reader = self.application.readers.get(topic)
             since = current.active_since((reader.subtopology_id, number)) if reader is not None else None
-            if since is None or not since <= generation_id <= current.epoch:
+            if since is None or not since <= epoch <= current.epoch:
                 raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH)
-
-    def check_fetch(self, member_id: str | None, member_epoch: int) -> None:
-        if member_epoch >= 0 and self.member(member_id or "").current.epoch != member_epoch:
-            raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH)
 
     def not_subscribed(self, topics: Iterable[str]) -> Steps[set[str] | None]:
         yield from ()

@@ -10,7 +10,6 @@ from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_E
 from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.groups.streams.member import Copy, Current, Details, Member, Role, Task, by_subtopology
 from broker.coordinator.groups.streams.topology import StatusCode, listed
-from broker.errors import ErrorCode, KafkaError
 from broker.protocol._generated.streams_group_heartbeat import (
     Status,
     StreamsGroupHeartbeatRequest,
@@ -42,7 +41,7 @@ def heartbeat(caller: Caller, body: StreamsGroupHeartbeatRequest, group: Streams
     if body.member_epoch < JOIN_EPOCH:
         return _leave(body, group)
     owned = copies_of(body)
-    known = _predecessor(body, group) if body.member_epoch == JOIN_EPOCH else _sender(body, owned, group)
+    known = group.sender(body.member_id, body.instance_id, body.member_epoch, lambda one: _holds_active(one, owned))
     member = group.admit(body.member_id, _details(caller, body, known), known, body.topology)
     _note_shutdown(body, group)
     group.maybe_raise_epoch()
@@ -82,30 +81,8 @@ def _offsets(reported: Iterable[TaskOffset] | None) -> dict[Task, int] | None:
     return None if reported is None else {(one.subtopology_id, one.partition): one.offset for one in reported}
 
 
-def _predecessor(body: StreamsGroupHeartbeatRequest, group: StreamsGroup) -> Member | None:
-    """The member whose place a joining client takes: itself, or a static member that has left."""
-    known = group.members.get(body.member_id) or group.statics.get(body.instance_id or "")
-    if known is None:
-        return None
-    if known.details.instance_id != body.instance_id:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "A member cannot change its InstanceId; join with a new MemberId.")
-    if known.member_id != body.member_id and known.current.epoch != STATIC_LEAVE_EPOCH:
-        raise KafkaError(
-            ErrorCode.UNRELEASED_INSTANCE_ID, "Another member uses this group.instance.id. Stop it, or wait until its session has expired."
-        )
-    return known
-
-
-def _sender(body: StreamsGroupHeartbeatRequest, owned: Set[Copy] | None, group: StreamsGroup) -> Member:
-    member = group.member(body.member_id, body.instance_id)
-    current = member.current
-    if body.member_epoch == current.epoch:
-        return member
-    active = (copy.task for copy in owned or () if copy.role is Role.ACTIVE)
-    if body.member_epoch == current.previous_epoch and all(current.active_since(task) is not None for task in active):
-        return member  # it has missed a response
-    text = f"The member has epoch {current.epoch}, not {body.member_epoch}. It must give up its tasks and join again."
-    raise KafkaError(ErrorCode.FENCED_MEMBER_EPOCH, text)
+def _holds_active(member: Member, owned: Set[Copy] | None) -> bool:
+    return all(member.current.active_since(copy.task) is not None for copy in owned or () if copy.role is Role.ACTIVE)
 
 
 def _details(caller: Caller, body: StreamsGroupHeartbeatRequest, known: Member | None) -> Details:
