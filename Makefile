@@ -117,7 +117,12 @@ generate: $(STAMP)
 	$(BIN)/python -m broker.protocol.generator
 	$(BIN)/python -m broker.node.apis_page
 	$(BIN)/python -m raft.transport.generate
-	$(BIN)/python -m pytest -q tests/golden/test_references.py --rewrite-golden
+	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
+
+# Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
+docs: $(STAMP)
+	rm -rf build/site
+	$(BIN)/python -m sphinx --quiet --jobs auto --fail-on-warning --conf-dir docs . build/site
 
 # kill -9 and SIGSTOP on real nodes under load; prints anomalies and failover times. CYCLES=100
 chaos: $(STAMP)
