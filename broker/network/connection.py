@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable
@@ -18,13 +19,14 @@ from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
 from broker.network.frame_reader import FrameReader
+from broker.network.leftover import LeftoverTransport, unread_bytes
 from broker.network.limits import SMALL_RESPONSE_BYTES, ConnectionLimits
 from broker.network.outbox import PIECE_BYTES, Outbox
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.request import Request
 from broker.network.stats import NetworkStats
-from broker.network.turns import AROUND_NS, TURN_SHARE_NS, Share, Turns
+from broker.network.turns import AROUND_NS, TURN_SHARE_NS, CpuMeter, Share, Turns
 from broker.security.acls import Rights
 from broker.security.session import Session
 from wal.entry import Buffer
@@ -45,6 +47,7 @@ class Listener(Protocol):
     steady_keys: set[int]
     steady_turns: Turns
     administrative_turns: Turns
+    cpu: CpuMeter
     budget: MemoryBudget
     memory: MemoryAccount
     dispatch: Callable[[Connection, Buffer], None]
@@ -88,6 +91,7 @@ class Connection(asyncio.BufferedProtocol):
         "_reader",
         "_reading",
         "_received_bytes",
+        "_tls",
         "_transport",
         "_turn_scheduled",
         "_used_until_ns",
@@ -122,6 +126,7 @@ class Connection(asyncio.BufferedProtocol):
         self.rights: Rights | None = None
         self.charge_time: Callable[[int], None] | None = None
         self._transport: asyncio.Transport | None = None
+        self._tls: ssl.SSLObject | None = None
         self._waiting: deque[tuple[Buffer, int]] = deque()
         self.waiting_bytes = self.held_bytes = 0
         self._received_bytes = 0
@@ -157,13 +162,18 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.abort()  # type: ignore[union-attr]
             return
         high_water_bytes = self._listener.limits.write_high_water_bytes
-        if transport.get_extra_info("ssl_object") is not None:
+        self._tls = transport.get_extra_info("ssl_object")
+        if self._tls is not None:
             self._out.on_backlog = self._begin_pieces
             high_water_bytes = min(high_water_bytes, PIECE_BYTES)
         if self._transport is not None:
             self._transport.set_write_buffer_limits(high=high_water_bytes)
 
     def connection_lost(self, error: Exception | None) -> None:
+        tls, self._tls = self._tls, None
+        by_client = not self.blocked & blocked_by.CLOSING and (error is None or isinstance(error, ConnectionError))
+        if tls is not None and by_client and self._maybe_read_leftover(tls):
+            return
         self._closed = True
         self._transport = None
         self._reader.drop()
@@ -178,6 +188,18 @@ class Connection(asyncio.BufferedProtocol):
         self._listener.memory.add(-self.held_bytes)
         self.held_bytes = 0
         self._listener.forget(self)
+
+    def _maybe_read_leftover(self, tls: ssl.SSLObject) -> bool:
+        """Stay open if a plain socket would not have reported its end yet."""
+        data = unread_bytes(tls)
+        if not (data or self._reader.unsplit_ns or (self.produces and not self._reading)):
+            return False
+        self._transport = LeftoverTransport(self, tls, data)
+        self._reading = False
+        self._out.drop()
+        self.blocked &= ~(blocked_by.WRITE | blocked_by.PIECES)
+        self._schedule_turn()
+        return True
 
     @property
     def closed(self) -> bool:
@@ -266,14 +288,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def grow_frame(self, frame: PartialFrame) -> None:
         """Accept more data of a frame. Reading pauses until there is room in the memory budget, and until the connection's turn."""
-        if not frame.has_room(self._listener.budget, self.via.tls is not None):
+        if not frame.has_room(self._listener.budget):
             self.blocked |= blocked_by.MEMORY  # until `update_memory` finds room
             return
-        if frame.is_huge() or self.via.tls is None:  # TLS drops what it has buffered if the client closes during a pause
-            if self.steady.turns.full:
-                self._end_turn(self.steady)
-                return
-            self.steady.turns.charge(self.steady, frame.step_bytes(), time.perf_counter_ns())  # a byte takes about a nanosecond
+        if self.steady.turns.full:
+            self._end_turn(self.steady)
+            return
+        self.steady.turns.charge(self.steady, frame.step_bytes(), time.perf_counter_ns())  # a byte takes about a nanosecond
         try:
             frame.grow()
         except OSError as error:
@@ -379,8 +400,11 @@ class Connection(asyncio.BufferedProtocol):
             elapsed_ns += AROUND_NS
         share = self.administrative if administrative else self.steady
         share.turns.charge(share, elapsed_ns, now_ns)
+        cpu = self._listener.cpu
+        paused_ns = cpu.paused_ns(elapsed_ns, now_ns) if now_ns > cpu.due_ns else 0
+        share.spent_ns -= paused_ns  # A pause ends the turn, but is not the client's fault.
         if self.charge_time is not None:
-            self.charge_time(elapsed_ns)
+            self.charge_time(elapsed_ns - paused_ns)
         self._used_until_ns = now_ns
         self.turn_ns += elapsed_ns
         if self.turn_ns > TURN_SHARE_NS:
@@ -416,6 +440,7 @@ class Connection(asyncio.BufferedProtocol):
         except Exception:  # the event loop would only log it, and the client would wait until its own timeout
             log.exception("connection from %s closed after an unexpected error", self.peer)
             self._listener.stats.errors += 1
+            self.blocked |= blocked_by.CLOSING
             if self._transport is not None:
                 self._transport.abort()
 
@@ -489,7 +514,7 @@ class Connection(asyncio.BufferedProtocol):
                 budget.crossed()
         frame = self._reader.frame
         if frame is not None:
-            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget, self.via.tls is not None)
+            stop = frame.filled == frame.ready_bytes and not frame.has_room(listener.budget)
         else:
             stop = listener.budget.short and held - self.waiting_bytes - len(self._reader.head) > listener.share_bytes
         if stop:
@@ -557,11 +582,11 @@ class Connection(asyncio.BufferedProtocol):
                 self._transport.abort()
         elif self.blocked & blocked_by.EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
             self.close()  # a large request would go on for minutes
-        elif deadlines.sends_too_slowly(now_ms, arrived if self._reading or self.blocked == blocked_by.TURN else 0, listener.limits):
+        elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):
             listener.stats.connections_closed_slow += 1
             waited_ms = now_ms - deadlines.partial_since_ms
             listener.warn(f"connection from {self.peer} closed: a request is incomplete for {waited_ms} ms ({arrived} bytes received)")
             self.close()
-        elif deadlines.idle_ms(now_ms, bool(self.slots or self.blocked & blocked_by.QUOTA)) >= idle_ms >= 0:
+        elif deadlines.idle_ms(now_ms, bool(self.slots or self.blocked & (blocked_by.QUOTA | blocked_by.TURN))) >= idle_ms >= 0:
             listener.stats.connections_closed_idle += 1
             self.close()

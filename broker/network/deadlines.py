@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 
+from broker.network.leftover import LeftoverTransport
 from broker.network.limits import ConnectionLimits
 from broker.network.request import Request
 
@@ -48,6 +49,8 @@ def is_abandoned(request: Request, transport: asyncio.Transport | None) -> bool:
     """Whether the request runs for long, and its client has closed the connection. The event loop notices that only while it reads."""
     if request.route.now_ns() - request.started_ns < ABANDONED_AFTER_NS:
         return False
+    if isinstance(transport, LeftoverTransport):
+        return True
     connection = transport.get_extra_info("socket") if transport is not None else None
     if connection is None or connection.fileno() < 0:
         return False

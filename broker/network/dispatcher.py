@@ -24,6 +24,7 @@ from broker.network.connection import Connection
 from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY, Handler, Request, Route
 from broker.network.stats import NetworkStats
 from broker.network.steps import measured
+from broker.network.turns import CpuMeter
 from broker.protocol.errors import ProtocolError
 from broker.protocol.headers import decode_request_header
 from wal.entry import Buffer
@@ -46,11 +47,12 @@ class Dispatcher:
     `meter`: if set, it sees every request before its handler. For quotas.
     """
 
-    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "intercept", "meter", "steady_keys", "warn")
+    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "cpu", "intercept", "meter", "steady_keys", "warn")
 
     def __init__(self, stats: NetworkStats, now_ns: Callable[[], int] = time.perf_counter_ns) -> None:
         self._stats = stats
         self._now_ns = now_ns
+        self.cpu = CpuMeter(time.thread_time_ns if now_ns is time.perf_counter_ns else None)  # CPU time is comparable only with real time.
         self._routes: dict[int, Route] = {}
         self._tasks: dict[asyncio.Task[None], Request] = {}
         self._started_bytes = 0  # since abandoned tasks were last counted
@@ -124,7 +126,7 @@ class Dispatcher:
             if elapsed_ns > BUSY_NS:
                 self._was_busy(request, elapsed_ns)
         elif self.meter is not None and connection.charge_time is not None:
-            connection.charge_time(elapsed_ns)
+            connection.charge_time(elapsed_ns - (self.cpu.paused_ns(elapsed_ns, now_ns) if now_ns > self.cpu.due_ns else 0))
 
     def start(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine that ends `request`."""

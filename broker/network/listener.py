@@ -58,6 +58,7 @@ class KafkaListener:
         "_connections",
         "_handshakes",
         "_memory_limiter",
+        "_paused_ms",
         "_receive_buffer",
         "_servers",
         "_sweeping",
@@ -67,6 +68,7 @@ class KafkaListener:
         "admit",
         "budget",
         "call_soon",
+        "cpu",
         "dispatch",
         "limits",
         "max_connections",
@@ -92,7 +94,9 @@ class KafkaListener:
     ) -> None:
         self.dispatch: Callable[[Connection, Buffer], None] = dispatcher.dispatch
         self.steady_keys = dispatcher.steady_keys
+        self.cpu = dispatcher.cpu
         self._clock = clock
+        self._paused_ms = 0  # Sweeps were this late in all. No client was read in that time, so it counts for no time limit.
         self.stats = stats
         self.pressure = pressure if pressure is not None else Pressure()
         self.limits = limits if limits is not None else ConnectionLimits()
@@ -143,7 +147,7 @@ class KafkaListener:
         if not self._servers:
             self.port = bound
             self._sweeping = True
-            self._clock.call_later(SWEEP_MS, self._sweep)
+            self._schedule_sweep()
         self._servers.append(server)
         log.info("Kafka listener on %s%s%s", join_address(host or "*", bound), " with TLS" if via.tls else "", via.name and f" ({via.name})")
 
@@ -182,6 +186,7 @@ class KafkaListener:
 
     def register(self, connection: Connection, descriptor: int) -> bool:
         host = canonical_host(host_of(connection.peer))
+        descriptor = max(descriptor, len(self._connections))  # One with a `LeftoverTransport` counts as if its socket were open.
         if len(self._connections) >= self.max_connections:
             reason = f"max.connections ({self.max_connections}) is reached"
         elif descriptor >= self.limits.descriptors:
@@ -221,7 +226,7 @@ class KafkaListener:
 
     def sweep(self) -> None:
         """Close idle and slow connections; reset the limit of warnings."""
-        now_ms = self._clock.now_ms()
+        now_ms = self._clock.now_ms() - self._paused_ms
         idle_ms = self.limits.idle_ms
         if 2 * len(self._connections) > self.connection_limit and not 0 <= idle_ms < CROWDED_IDLE_MS:
             idle_ms = CROWDED_IDLE_MS
@@ -236,9 +241,13 @@ class KafkaListener:
             return Connection(self, via)
         return Greeting(self._handshakes, self._certificates[via.tls].context, lambda: Connection(self, via))
 
-    def _sweep(self) -> None:
+    def _schedule_sweep(self) -> None:
+        self._clock.call_later(SWEEP_MS, partial(self._sweep, self._clock.now_ms() + SWEEP_MS))
+
+    def _sweep(self, due_ms: int) -> None:
         if self._sweeping:
-            self._clock.call_later(SWEEP_MS, self._sweep)  # first, so that an error does not end the sweeps
+            self._schedule_sweep()  # first, so that an error does not end the sweeps
+            self._paused_ms += max(self._clock.now_ms() - due_ms, 0)
             self.sweep()
             for certificates in self._certificates.values():
                 certificates.refresh()

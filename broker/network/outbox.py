@@ -76,6 +76,6 @@ class Outbox:
         """The connection is closed."""
         self.parts.clear()
         self._backlog.clear()
-        self.backlog_bytes = 0
+        self.size = self.backlog_bytes = 0
         self.on_backlog = None
         self.recount(None)

@@ -15,8 +15,7 @@ USUAL_BYTES_MAX: Final = 1088 * 1024
 """With their default settings, clients send no larger requests."""
 _AT_ONCE_BYTES_MAX: Final = 4 * 1024 * 1024
 _KEPT_SHARE: Final = 12
-"""The last twelfth of the budget is for small requests and responses, which never wait. Frames with TLS may use it, because TLS drops what it has
-buffered if the client closes during a pause."""
+"""The last twelfth of the budget is for small requests and responses, which never wait."""
 _FIRST_BYTES: Final = 16 * 1024
 _STEP_BYTES: Final = 1024 * 1024
 _MAPPING: Final = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
@@ -43,10 +42,10 @@ class PartialFrame:
         """Whether more than a usual request is still to come."""
         return self.length - self.filled > USUAL_BYTES_MAX
 
-    def has_room(self, budget: MemoryBudget, encrypted: bool) -> bool:
+    def has_room(self, budget: MemoryBudget) -> bool:
         """Whether the frame may grow. While memory is short, all the rest of a huge one must fit, and leave an eighth to others."""
         if not (budget.short and self.is_huge()):
-            return self.step_bytes() + (0 if encrypted else budget.limit_bytes // _KEPT_SHARE) <= budget.free_bytes
+            return self.step_bytes() + budget.limit_bytes // _KEPT_SHARE <= budget.free_bytes
         return self.length - self.filled + budget.part(budget.limit_bytes) <= budget.free_bytes
 
     def grow(self) -> None:

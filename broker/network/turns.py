@@ -27,6 +27,27 @@ NEW_NS = 2_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
 REST_MS_MAX = 50
 GIVE_WAY_FACTOR = 5
+OVERTAKING_NS = 500_000_000
+"""A waiting connection lets the others in the queue use about this much time first, however much it has used. One of its requests may have met a
+garbage collection."""
+_NEVER_NS = 2**61
+
+
+class CpuMeter:
+    """Finds time in which the loop thread did not run. Its clock `cpu_ns` costs a system call, so it is read only after `due_ns`; None = never."""
+
+    __slots__ = ("_cpu_ns", "_last_ns", "due_ns")
+
+    def __init__(self, cpu_ns: Callable[[], int] | None) -> None:
+        self._cpu_ns: Callable[[], int] = cpu_ns or int
+        self._last_ns = self._cpu_ns()
+        self.due_ns = _NEVER_NS if cpu_ns is None else 0
+
+    def paused_ns(self, elapsed_ns: int, now_ns: int) -> int:
+        """The part of the last `elapsed_ns` that exceeds all CPU time since the previous call."""
+        before_ns, self._last_ns = self._last_ns, self._cpu_ns()
+        self.due_ns = now_ns + TURN_NS
+        return max(elapsed_ns - (self._last_ns - before_ns), 0)
 
 
 class Share:
@@ -100,7 +121,7 @@ class Turns:
 
     def wait(self, share: Share, work: Callable[[], None]) -> None:
         """Call `work` in a later turn of the event loop, when `share` is the next."""
-        share.spent_ns = self.start_of(share)
+        share.spent_ns = min(self.start_of(share), self._level_ns + NEW_NS + OVERTAKING_NS // (len(self._queue) + 1))
         self._number += 1
         heapq.heappush(self._queue, (share.spent_ns, self._number, work))
         self._schedule()

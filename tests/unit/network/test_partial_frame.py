@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from broker.config import ListenerConfig, TlsConfig
 from broker.network.memory_limiter import RESUME_MS
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import PRODUCE
@@ -47,24 +46,11 @@ def test_little_of_huge_requests_is_received_in_one_turn() -> None:
     assert len(server.requests) == 8
 
 
-def test_with_tls_the_end_of_a_huge_request_does_not_wait_for_a_turn() -> None:
-    """With acks=0, the request would be lost if its client closed the connection meanwhile."""
-    server = Bounded(4096 * MIB)
-    client, size = server.client(), 2_370_000
-    client.connection.via = ListenerConfig(tls=TlsConfig("node.pem"))
-    client.feed(client.frame(PRODUCE, 1, bytes(size))[:100])
-    while receive_zeros(client) and not server.requests:
-        assert size - client.connection.partial_frame_bytes > MIB
-        server.listener.steady_turns._serve()
-    assert server.requests
-
-
-@pytest.mark.parametrize(("used_mib", "encrypted", "received"), [(114, False, True), (120, False, False), (120, True, True)])
-def test_room_for_a_usual_request(used_mib: int, encrypted: bool, received: bool) -> None:
+@pytest.mark.parametrize(("used_mib", "received"), [(114, True), (120, False)])
+def test_room_for_a_usual_request(used_mib: int, received: bool) -> None:
     server = Bounded(128 * MIB)
     server.budget.account("others").set(used_mib * MIB)
     client = server.client()
-    client.connection.via = ListenerConfig(tls=TlsConfig("node.pem") if encrypted else None)
     send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB)))
     assert bool(server.requests) == received
 

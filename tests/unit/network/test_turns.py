@@ -7,9 +7,9 @@ import heapq
 import pytest
 
 from broker.network.connection import AROUND_NS, Connection
-from broker.network.listener import REST_FACTOR
+from broker.network.listener import REST_FACTOR, SWEEP_MS
 from broker.network.request import Request
-from broker.network.turns import TURN_NS, WINDOW_NS, Turns
+from broker.network.turns import OVERTAKING_NS, TURN_NS, WINDOW_NS, CpuMeter, Turns
 from tests.unit.handlers.fakes import Client
 from tests.unit.network.server import FETCH, METADATA, PRODUCE, Server
 from wal.entry import Buffer
@@ -243,3 +243,47 @@ def test_an_error_in_a_callback_does_not_stop_the_others(server: Busy) -> None:
         server.one_turn()
     server.one_turn()
     assert called == [1]
+
+
+@pytest.mark.parametrize("paused", [True, False], ids=["the process was paused", "a garbage collection"])
+def test_one_long_request_does_not_starve_its_client(server: Busy, paused: bool) -> None:
+    paused_ns, charged = 0, []
+    server.listener.cpu = CpuMeter(lambda: server.now_ns - paused_ns)
+    for _ in range(60):
+        ask(server.client(), 1, 300)
+    unlucky = server.client()
+    unlucky.connection.charge_time = charged.append
+
+    def echo(request: Request) -> None:
+        nonlocal paused_ns
+        if request.connection is unlucky.connection and not charged:
+            server.now_ns += 200 * MS
+            paused_ns += paused * 200 * MS
+        server.echo(request)
+
+    server.dispatcher.intercept = echo
+    server.work_before_answer(unlucky)
+    assert (charged[0] < 20 * MS) == paused, "a quota counts only the time in which the process ran"
+    assert server.work_before_answer(unlucky) < (1 + REST_FACTOR) * 1.5 * OVERTAKING_NS / MS
+
+
+def test_requests_that_wait_for_their_turn_are_neither_incomplete_nor_idle(server: Busy) -> None:
+    ask(server.client(), 10)
+    client = server.client()
+    ask(client, 0, 3)
+    for minutes in range(3):
+        client.connection.sweep(minutes * 60_000, 30_000)
+    server.clock.advance(1_000)
+    assert len(client.answers()) == 3
+
+
+def test_a_pause_of_the_node_does_not_count_against_a_slow_client(server: Busy) -> None:
+    client, listener = server.client(), server.listener
+    client.feed(client.frame(METADATA, 1, b"0")[:-1])
+    listener.sweep()
+    listener._sweeping, due_ms = True, server.clock.now + SWEEP_MS
+    server.clock.now += 600_000
+    listener._sweep(due_ms)
+    assert not server.stats.connections_closed_slow
+    server.clock.advance(listener.limits.slow_frame_ms + SWEEP_MS)
+    assert server.stats.connections_closed_slow == 1

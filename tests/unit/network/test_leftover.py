@@ -1,0 +1,74 @@
+"""A producer sends over TLS and closes without waiting for responses. The sockets are real."""
+
+import asyncio
+import random
+import socket
+import ssl
+import struct
+from contextlib import suppress
+
+import pytest
+import uvloop
+
+from broker.network.leftover import LeftoverTransport
+from broker.network.request import NEVER_FLEXIBLE, Route
+from tests.conditions import until
+from tests.unit.network.test_tls import started
+from wal.system import tls_context
+
+
+def send_and_leave(port, authority, bodies, ending):
+    with tls_context(ca_file=str(authority)).wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as client:
+        client.sendall(struct.pack(">ihhih", 10, 3, 0, 0, -1))
+        assert client.recv(100)  # Unread session tickets would turn the end into a reset.
+        client.sendall(b"".join(struct.pack(">ihhih", 10 + len(body), 0, 0, 0, -1) + body for body in bodies))
+        if ending == "close_notify":
+            client.setblocking(False)
+            with suppress(ssl.SSLWantReadError):
+                client.unwrap()
+
+
+async def listening(folder, take):
+    authority, listener = await started(folder)
+    produce = Route(0, "Produce", (0, 3), NEVER_FLEXIBLE, take, pipelined=True, administrative=False, request_bytes_max=1 << 30)
+    listener.dispatch.__self__.register([produce, Route(3, "Metadata", (0, 3), NEVER_FLEXIBLE, lambda request: request.reply(b"x"))])
+    return authority, listener
+
+
+@pytest.mark.parametrize("ending", ["close", "close_notify"])
+def test_all_requests_are_handled_whenever_reading_pauses(tmp_path, ending):
+    async def run():
+        rng, taken = random.Random(1), []
+
+        def take(request):
+            taken.append(bytes(request.buffer[request.position :]))
+            request.reply_nothing()
+            if len(taken) == 1 or rng.random() < 0.01:
+                listener.pressure.set(True)
+                asyncio.get_running_loop().call_later(0.01, listener.pressure.set, False)
+
+        authority, listener = await listening(tmp_path, take)
+        for count, size in [(3, 100), (3000, 200), (20, 100_000), (1, 900_000), (2, 4_000_000)]:
+            bodies = [rng.randbytes(rng.randrange(size // 2, size)) for _ in range(count)]
+            await asyncio.to_thread(send_and_leave, listener.port, authority, bodies, ending)
+            await until(lambda: not listener.connections, "the end of the connection")
+            assert list(map(hash, taken)) == list(map(hash, bodies))
+            assert listener.memory.used_bytes == listener.stats.requests_in_flight == 0
+            taken.clear()
+        await listener.stop(0)
+
+    uvloop.run(run())
+
+
+def test_a_node_stops_although_leftover_requests_wait(tmp_path):
+    async def run():
+        taken = []
+        authority, listener = await listening(tmp_path, taken.append)
+        listener.pressure.set(True)
+        await asyncio.to_thread(send_and_leave, listener.port, authority, [b"x"] * 10, "close")
+        (connection,) = listener.connections
+        await until(lambda: isinstance(connection._transport, LeftoverTransport), "the end of the socket")
+        await listener.stop(60_000)
+        assert connection.closed and not taken
+
+    uvloop.run(run())
