@@ -97,7 +97,7 @@ class Client:
         if node_id not in self.brokers:
             self.metadata([])
         if node_id not in self.brokers:
-            raise RefusedError(f"broker {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED, f"the cluster has the brokers {sorted(self.brokers)}")
+            raise RefusedError(f"broker {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED, f"the running brokers are {sorted(self.brokers)}")
         return self._connect(self.brokers[node_id])
 
     def forget(self) -> None:

@@ -1,6 +1,6 @@
 """DescribeCluster (key 60), versions 0-2: list the brokers and the controller.
 
-v1 endpoint type (KIP-919; every controller is a broker here) · v2 fenced brokers (KIP-1073; a registered broker is never fenced here).
+v1 endpoint type (KIP-919; every controller is a broker here) · v2 fenced brokers (KIP-1073; here those that are down).
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from broker.errors import ErrorCode
 from broker.network.request import Request
 from broker.protocol._generated.describe_cluster import DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse
 from broker.serving.api import Api, only_code
+from broker.serving.offline import offline_brokers
 from broker.serving.permissions import OPEN, cluster_operations
 from broker.serving.routes import returning
 from broker.serving.services import Services
@@ -22,13 +23,18 @@ def handle(services: Services, request: Request, body: DescribeClusterRequest) -
         code = ErrorCode.MISMATCHED_ENDPOINT_TYPE if body.endpoint_type == _CONTROLLERS else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE
         return DescribeClusterResponse(error_code=code, error_message="This is a broker; controllers have no endpoints of their own.")
     image = services.broker.image
-    brokers = []
+    brokers, offline = [], offline_brokers(services.broker)
     for broker in services.brokers(request).values():
+        fenced = broker.node_id in offline
+        if fenced and not body.include_fenced_brokers:
+            continue
         host, port = services.address(broker, request)
-        brokers.append(DescribeClusterBroker(broker_id=broker.node_id, host=host, port=port, rack=broker.rack))
+        brokers.append(DescribeClusterBroker(broker_id=broker.node_id, host=host, port=port, rack=broker.rack, is_fenced=fenced))
     controller_id = services.broker.controller.controller_id
     response = DescribeClusterResponse(
-        cluster_id=image.cluster_id, controller_id=controller_id if controller_id in services.brokers(request) else -1, brokers=brokers
+        cluster_id=image.cluster_id,
+        controller_id=controller_id if controller_id in services.brokers(request).keys() - offline else -1,
+        brokers=brokers,
     )
     if body.include_cluster_authorized_operations:
         response.cluster_authorized_operations = cluster_operations(services.authorizer.rights(request.connection))

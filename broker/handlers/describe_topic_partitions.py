@@ -26,6 +26,7 @@ from broker.protocol._generated.describe_topic_partitions import (
 from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
+from broker.serving.offline import offline_brokers
 from broker.serving.permissions import allowed_operations, in_handler
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
@@ -49,6 +50,7 @@ def _build(services: Services, request: Request, body: DescribeTopicPartitionsRe
         del names[: bisect_left(names, cursor.topic_name)]
     limit = max(1, min(body.response_partition_limit, int_setting(services.broker.settings, "max.request.partition.size.limit")))
     response = DescribeTopicPartitionsResponse(next_cursor=None)
+    online = services.broker.image.brokers.keys() - offline_brokers(services.broker)
     for name in names:
         yield 1
         topic = services.topic(name)
@@ -67,7 +69,7 @@ def _build(services: Services, request: Request, body: DescribeTopicPartitionsRe
             continue
         first = cursor.partition_index if cursor is not None and name == cursor.topic_name else 0
         page = topic.partitions[first : first + limit]
-        response.topics.append(_describe(services, topic, page, allowed_operations(rights, Resource.TOPIC, name)))
+        response.topics.append(_describe(services, online, topic, page, allowed_operations(rights, Resource.TOPIC, name)))
         limit -= len(page)
         if first + len(page) < len(topic.partitions):
             response.next_cursor = Cursor(topic_name=name, partition_index=first + len(page))
@@ -85,13 +87,14 @@ def first_page(body: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsR
     return DescribeTopicPartitionsRequest(topics=topics, response_partition_limit=body.response_partition_limit, cursor=body.cursor)
 
 
-def _describe(services: Services, topic: TopicImage, page: tuple[PartitionImage, ...], operations: int) -> DescribeTopicPartitionsResponseTopic:
+def _describe(
+    services: Services, online: set[int], topic: TopicImage, page: tuple[PartitionImage, ...], operations: int
+) -> DescribeTopicPartitionsResponseTopic:
     broker = services.broker
-    registered = broker.image.brokers
     partitions = []
     for partition in page:
         leader_id, leader_epoch = broker.leaders.leader_of(partition.group_id)
-        known = leader_id in registered
+        known = leader_id in online
         replicas = list(partition.shown_replicas)
         isr = list(broker.leaders.isr_of(partition.group_id))
         partitions.append(
@@ -104,7 +107,7 @@ def _describe(services: Services, topic: TopicImage, page: tuple[PartitionImage,
                 isr_nodes=isr or replicas,
                 eligible_leader_replicas=[],
                 last_known_elr=[],
-                offline_replicas=[node_id for node_id in replicas if node_id not in registered],
+                offline_replicas=[node_id for node_id in replicas if node_id not in online],
             )
         )
     return DescribeTopicPartitionsResponseTopic(

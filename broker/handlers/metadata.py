@@ -26,6 +26,7 @@ from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.serving.long_responses import respond_if_short
+from broker.serving.offline import offline_brokers, unreachable_brokers
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
@@ -37,7 +38,6 @@ AUTO_CREATE_TOPICS_MAX = 100
 CACHE_ENTRIES_MAX = 256
 CACHE_REQUEST_BYTES_MAX = 4096
 CACHE_BYTES_MAX = 16 * 1024 * 1024
-JAVA_CLIENT = "apache-kafka-java"
 
 CacheKey = tuple[int, str, int, Rights | None, frozenset[int], bytes]
 
@@ -60,7 +60,7 @@ class MetadataHandler:
     """Caches encoded responses.
 
     Invariant: all responses in `_cache` are valid for `_state` (versions of image and leader table, controller). The key is everything else that a
-    response depends on: API version, the address that the client has connected to, its rights, `_unreachable`, and the bytes of the request.
+    response depends on: API version, the address that the client has connected to, its rights, the unreachable brokers, and the request.
     """
 
     __slots__ = ("_cache", "_cache_bytes", "_next", "_services", "_state")
@@ -76,7 +76,7 @@ class MetadataHandler:
         close_if_cut_off(self._services.broker, request)
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
-        unreachable = self._unreachable(request)
+        unreachable = unreachable_brokers(self._services.broker)
         key = (request.api_version, connection.local_host, connection.local_port, rights, unreachable, bytes(request.buffer[request.position :]))
         answer = self._cached(key)
         if answer is not None:
@@ -122,12 +122,6 @@ class MetadataHandler:
                 if shared.answer and not silent and state == self._state:
                     self._remember(request, key, shared.answer)
         request.reply(shared.answer)
-
-    def _unreachable(self, request: Request) -> frozenset[int]:
-        """Brokers to leave out unless they lead. Java's share consumer stays with a dead leader for as long as that broker is listed."""
-        if request.connection.software[0] != JAVA_CLIENT:
-            return frozenset()
-        return frozenset(self._services.broker.image.brokers) - self._services.broker.administration.alive()
 
     def _cached(self, key: CacheKey) -> bytes | None:
         broker = self._services.broker
@@ -213,6 +207,9 @@ class MetadataHandler:
         services = self._services
         version = request.api_version
         topics = TopicsWriter(version)
+        offline = offline_brokers(services.broker)
+        listed = {node: broker for node, broker in services.brokers(request).items() if node not in offline}
+        online = frozenset(listed)
         found: Iterable[TopicImage | _Refused]
         if _asks_for_all(version, body):
             found = self._chosen(version, body)
@@ -224,12 +221,10 @@ class MetadataHandler:
                 topics.begin_topic(topic.error, topic.name, topic.topic_id, False, 0)
                 topics.end_topic()
             elif _may_see(rights, topic):
-                yield from self._describe(request, topic, topics)
+                yield from self._describe(online, topic, topics)
                 wanted = body.include_topic_authorized_operations
                 topics.end_topic(allowed_operations(rights, Resource.TOPIC, topic.name) if wanted else NO_OPERATIONS)
         image, brokers = services.broker.image, []
-        dead = {node for node in self._unreachable(request) if not services.broker.leaders.led_by(node)}
-        listed = {node: broker for node, broker in services.brokers(request).items() if node not in dead}
         for broker in listed.values():
             host, port = services.address(broker, request)
             brokers.append(MetadataResponseBroker(node_id=broker.node_id, host=host, port=port, rack=broker.rack))
@@ -261,10 +256,9 @@ class MetadataHandler:
         code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
         return _Refused(code, asked.name, asked.topic_id if asked.name is None else ZERO_ID)
 
-    def _describe(self, request: Request, topic: TopicImage, topics: TopicsWriter) -> Steps[None]:
+    def _describe(self, online: frozenset[int], topic: TopicImage, topics: TopicsWriter) -> Steps[None]:
         """Begin the topic, and write its partitions."""
-        broker = self._services.broker
-        registered, leaders = frozenset(self._services.brokers(request)), broker.leaders
+        leaders = self._services.broker.leaders
         topics.begin_topic(ErrorCode.NONE, topic.name, topic.topic_id, topic.internal, len(topic.partitions))
         for start in range(0, len(topic.partitions), ELEMENTS_PER_STEP):
             some = topic.partitions[start : start + ELEMENTS_PER_STEP]
@@ -272,9 +266,9 @@ class MetadataHandler:
             for partition in some:
                 leader, epoch = leaders.leader_of(partition.group_id)
                 replicas = partition.shown_replicas
-                offline = () if registered.issuperset(replicas) else tuple(node for node in replicas if node not in registered)
+                offline = () if online.issuperset(replicas) else tuple(node for node in replicas if node not in online)
                 nodes = replicas, tuple(leaders.isr_of(partition.group_id)) or replicas, offline
-                if leader in registered:
+                if leader in online:
                     topics.partition(0, partition.partition, leader, epoch, nodes)
                 else:
                     topics.partition(ErrorCode.LEADER_NOT_AVAILABLE, partition.partition, -1, epoch, nodes)

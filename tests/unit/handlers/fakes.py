@@ -199,6 +199,9 @@ class FakeLeaders:
         self.known: dict[GroupId, tuple[int, int]] = {}
         self.silent: set[GroupId] = set()  # groups without a known leader
 
+    def led_by(self, node: int) -> dict[GroupId, int]:
+        return {group: term for group, (leader, term) in self.known.items() if leader == node}
+
     def had_leader(self, group: GroupId) -> bool:
         return group not in self.silent
 

@@ -242,18 +242,3 @@ async def test_many_requests_that_waited_for_leaders_are_answered_in_several_tur
         world.clock.advance(1)
         await asyncio.sleep(0)
     assert all(len(client.answers()) == 1 for client in clients)
-
-
-def test_java_clients_see_no_dead_broker(world: World) -> None:
-    def listed(client):
-        return [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers]
-
-    java, led = world.client(), {}
-    java.connection.software = "apache-kafka-java", "4.4.0"
-    world.broker.leaders.led_by = led.get
-    assert listed(java) == [1, 2]
-    world.broker.administration.running = frozenset({1})
-    assert (listed(java), listed(world.client())) == ([1], [1, 2])
-    led[2] = "a partition, according to a third node"
-    world.broker.leaders.version += 1
-    assert listed(java) == [1, 2]
