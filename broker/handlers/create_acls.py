@@ -5,7 +5,10 @@ One that exists already is no error. Any broker accepts the request and forwards
 
 from __future__ import annotations
 
+from broker.errors import KafkaError
 from broker.handlers.describe_acls import check_active
+from broker.metadata.operations.acls import check_acl
+from broker.metadata.operations.draft import ItemResult
 from broker.network.request import Request
 from broker.protocol._generated.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
 from broker.security.acls import Acl, Operation
@@ -23,8 +26,15 @@ async def handle(services: Services, request: Request, body: CreateAclsRequest) 
         Acl(one.resource_type, one.resource_name, one.resource_pattern_type, one.principal, one.host, one.operation, one.permission_type)
         for one in body.creations
     ]
-    results = await services.broker.controller.create_acls(acls, TIMEOUT_MS) if acls else ()
-    return CreateAclsResponse(results=[AclCreationResult(error_code=one.error, error_message=one.message) for one in results])
+    results: dict[Acl, ItemResult] = {}
+    for acl in acls:
+        try:
+            check_acl(services.broker.image, acl)  # A controller of an older version would store any host.
+        except KafkaError as error:
+            results[acl] = ItemResult.of(error)
+    if valid := [acl for acl in acls if acl not in results]:
+        results.update(zip(valid, await services.broker.controller.create_acls(valid, TIMEOUT_MS), strict=True))
+    return CreateAclsResponse(results=[AclCreationResult(error_code=results[acl].error, error_message=results[acl].message) for acl in acls])
 
 
 def on_error(body: CreateAclsRequest, code: int, message: str) -> CreateAclsResponse:

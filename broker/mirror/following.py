@@ -7,7 +7,7 @@ from typing import NamedTuple
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.mirrors import LOCAL_SETTINGS, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
-from broker.metadata.operations.mirrors import FollowAcls, FollowTopics, stored_acls
+from broker.metadata.operations.mirrors import FollowAcls, FollowTopics, check_copied_acls, stored_acls
 from broker.metadata.operations.topics import NewTopic
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.context import MirrorContext
@@ -105,7 +105,9 @@ async def follow_acls(context: MirrorContext, mirror: Mirror, source: Source) ->
     if not mirror.acls:
         return
     wanted = await source.acls()
-    if not stored_acls(context.image(), wanted) >= set(wanted) >= set(mirror.copied_acls):
+    stored = stored_acls(context.image(), wanted)
+    check_copied_acls(context.image(), (acl for acl in wanted if acl not in stored))
+    if not stored >= set(wanted) >= set(mirror.copied_acls):
         await context.controller.submit(FollowAcls(mirror.name, wanted), INTERNAL_TIMEOUT_MS)
 
 

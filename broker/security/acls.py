@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
+from broker.security.acl_hosts import can_match, host_key, network_of, networks_around
 from broker.security.acl_table import AclKey as AclKey
 from broker.security.acl_table import AclTable
-from raft.address import canonical_host
 
 
 class Resource(IntEnum):
@@ -160,7 +160,7 @@ def _selects(wanted: AclFilter, resource: int, pattern: int, name: str) -> bool:
 
 
 Client = tuple[str, str]
-"""(principal, host). ACLs keep a host as it was typed; here it is canonical."""
+"""(principal, host). ACLs keep a host as it was typed; here it is its `host_key`."""
 Masks = tuple[int, int]
 """(operations that are allowed, operations that are denied), as sums of bits"""
 _NOTHING: Final[Masks] = (0, 0)
@@ -207,13 +207,20 @@ class Prefixes:
 
 
 class AclIndex:
-    """`prefixes`: those that occur in `acls`. `grants`: the ACLs by client, because thousands of users can have a right to the same resource."""
+    """`prefixes`: those that occur in `acls`. `grants`: the ACLs by client, because thousands of users can have a right to the same resource.
 
-    __slots__ = ("acls", "grants", "prefixes")
+    `network_lengths`: the prefix lengths of all networks that have occurred as hosts. A client costs one look-up for each length.
+    `of_networks`: the ACLs with such a host. `void`: those whose host matches no client; versions before 0.3.0 stored them.
+    """
+
+    __slots__ = ("acls", "grants", "network_lengths", "of_networks", "prefixes", "void")
 
     def __init__(self) -> None:
         self.acls: AclTable[Acl] = AclTable()
         self.prefixes = Prefixes()
+        self.network_lengths: frozenset[int] = frozenset()
+        self.of_networks: set[Acl] = set()
+        self.void: set[Acl] = set()
         self.grants: dict[Client, dict[AclKey, Masks]] = {}
 
     def update(self, acls: AclTable[Acl]) -> None:
@@ -229,15 +236,22 @@ class AclIndex:
                 self._add(key, after)
         self.acls = acls
 
-    def _remove(self, key: AclKey, acls: Iterable[Acl]) -> None:
-        for client in {(acl.principal, canonical_host(acl.host)) for acl in acls}:
+    def _remove(self, key: AclKey, acls: Sequence[Acl]) -> None:
+        self.of_networks.difference_update(acls)
+        self.void.difference_update(acls)
+        for client in {(acl.principal, host_key(acl.host)) for acl in acls}:
             del self.grants[client][key]
             if not self.grants[client]:
                 del self.grants[client]
 
     def _add(self, key: AclKey, acls: Iterable[Acl]) -> None:
         for acl in acls:
-            own = self.grants.setdefault((acl.principal, canonical_host(acl.host)), {})
+            if "/" in acl.host and (network := network_of(acl.host)) is not None:
+                self.network_lengths |= {network.prefixlen}
+                self.of_networks.add(acl)
+            elif not can_match(acl.host):
+                self.void.add(acl)
+            own = self.grants.setdefault((acl.principal, host_key(acl.host)), {})
             allowed, denied = own.get(key, _NOTHING)
             bit = 1 << acl.operation
             own[key] = (allowed, denied | bit) if acl.permission == Permission.DENY else (allowed | bit, denied)
@@ -316,7 +330,9 @@ class Rights:
     def _own(self) -> list[dict[AclKey, Masks]]:
         if self._grants is None or self.rules.index.acls is not self._indexed:  # replaced rules may still serve a long request
             self._indexed = self.rules.index.acls
-            clients = ((principal, host) for principal in (self.principal, EVERYBODY) for host in (self.host, EVERYTHING))
+            lengths = self.rules.index.network_lengths
+            hosts = (self.host, EVERYTHING, *(networks_around(self.host, lengths) if lengths else ()))
+            clients = ((principal, host) for principal in (self.principal, EVERYBODY) for host in hosts)
             self._grants = [found for client in clients if (found := self.rules.index.grants.get(client))]
         return self._grants
 

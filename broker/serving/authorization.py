@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RELEASE_0_3
 from broker.metadata.operations.acls import acls_are_enforced, cluster_settings, super_users
 from broker.network.request import ClientConnection
 from broker.network.stats import NetworkStats
@@ -15,6 +16,7 @@ from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource, R
 from broker.settings import StaticSettings, format_value
 from broker.settings.broker import ACL_SETTINGS, OPEN_WITHOUT_ACLS
 from raft.address import canonical_host, host_of
+from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_server")
 
@@ -27,6 +29,7 @@ DENIED: Mapping[int, ErrorCode] = {
     Resource.USER: ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
     Resource.TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
+NOT_ENFORCED = Trouble("acl_not_enforced", "replace these ACLs (kraft-ctl acl list), or upgrade the nodes named", expires_ms=UNTIL_CLEARED)
 
 
 class Authorizer:
@@ -49,8 +52,25 @@ class Authorizer:
     def update(self, image: MetadataImage) -> None:
         """Apply the ACLs and settings of a new image."""
         settings = cluster_settings(image)
-        if image.acls is self._rules.acls and settings is self._settings:
-            return
+        if image.acls is not self._rules.acls or settings is not self._settings:
+            self._replace_rules(image, settings)
+        self._report_unenforced(image)
+
+    def _report_unenforced(self, image: MetadataImage) -> None:
+        """Show in the node's health the stored ACLs that do not act on all nodes."""
+        index, troubles = self._rules.index, self._stats.troubles
+        older = ", ".join(str(node) for node, broker in image.brokers.items() if broker.feature_level < RELEASE_0_3)
+        for subject, acls, reason in (
+            ("void", index.void, "ACLs whose host is no IP address or network match no client"),
+            ("networks", index.of_networks if older else (), f"nodes before 0.3.0 ({older}) ignore ACLs for networks"),
+        ):
+            if acls and self.active:
+                one = next(iter(acls))
+                troubles.report(NOT_ENFORCED, f"{reason}: {len(acls)}, such as one for the host {one.host!r}", subject, count=0)
+            else:
+                troubles.clear(NOT_ENFORCED, subject)
+
+    def _replace_rules(self, image: MetadataImage, settings: Mapping[str, str]) -> None:
         self._settings = settings
         settings = {**self._configured, **settings}
         self._rules = Rules(image.acls, super_users(settings), settings.get(OPEN_WITHOUT_ACLS, "").lower() == "true", self._rules.index)

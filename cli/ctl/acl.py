@@ -28,7 +28,7 @@ OperationFlag = Annotated[Names, typer.Option("--operation", help="read, write, 
 ProducerFlag = Annotated[bool, typer.Option("--producer", help="What a producer needs: for --topic, and --transactional-id if it has one.")]
 ConsumerFlag = Annotated[bool, typer.Option("--consumer", help="What a consumer needs: for --topic and --group.")]
 DenyFlag = Annotated[bool, typer.Option("--deny", help="Deny the operations, whatever other ACLs allow.")]
-HostFlag = Annotated[str, typer.Option("--host", help="Only from this IP address.")]
+HostFlag = Annotated[str, typer.Option("--host", help="Only from this IP address or network (10.0.0.0/8).")]
 
 
 @command(app, "list")

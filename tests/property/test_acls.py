@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from ipaddress import ip_address, ip_network
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -31,7 +32,7 @@ ACLS = st.lists(
         name=NAMES,
         pattern=st.sampled_from([Pattern.LITERAL, Pattern.PREFIXED]),
         principal=st.sampled_from(["User:ann", "User:bob", "User:*"]),
-        host=st.sampled_from(["10.0.0.1", "10.0.0.2", "*"]),
+        host=st.sampled_from(["10.0.0.1", "10.0.0.2", "*", "10.0.0.0/29", "10.0.0.8/29"]),
         operation=OPERATIONS,
         permission=st.sampled_from([Permission.DENY, Permission.ALLOW, Permission.ALLOW]),
     ),
@@ -58,7 +59,9 @@ def expected(acls: Iterable[Acl], user: str, host: str, operation: Operation, re
     on_resource = [acl for acl in acls if acts_on(acl, resource, name)]
     if not on_resource:
         return is_open
-    own = [acl for acl in on_resource if acl.principal in (f"User:{user}", "User:*") and acl.host in (host, "*")]
+    own = [
+        acl for acl in on_resource if acl.principal in (f"User:{user}", "User:*") and (acl.host == "*" or ip_address(host) in ip_network(acl.host))
+    ]
     if any(acl.permission == Permission.DENY and acl.operation in (operation, Operation.ALL) for acl in own):
         return False
     implied = {

@@ -11,9 +11,10 @@ from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import DEFAULT_BROKER
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import ACLS, MANY_ACLS
+from broker.metadata.levels import ACLS, MANY_ACLS, RELEASE_0_3, check_finalized
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
+from broker.security.acl_hosts import can_match, network_of
 from broker.security.acl_table import AclTable
 from broker.security.acls import (
     ANONYMOUS,
@@ -89,7 +90,7 @@ class CreateAcls(OperationBase, frozen=True, omit_defaults=True):
         present: dict[AclKey, set[Acl]] = {}  # thousands of users can have a right to the same resource
         for acl in self.acls:
             try:
-                _check(acl)
+                check_acl(draft.image, acl)
                 key = (acl.resource, acl.pattern, acl.name)
                 if key not in present:
                     present[key] = set(known.get(key, ()))
@@ -128,8 +129,8 @@ class DeleteAcls(OperationBase, frozen=True, omit_defaults=True):
         return OperationResult(items=tuple(ItemResult(acls=matched) for matched in found))
 
 
-def _check(acl: Acl) -> None:
-    """Raise KafkaError for an ACL that cannot be stored. The texts are Kafka's, where it has one."""
+def check_acl(image: MetadataImage, acl: Acl) -> None:
+    """Raise KafkaError for an ACL that is invalid, or that some node would not enforce. The texts are Kafka's, where it has one."""
     problem = ""
     if acl.resource not in _RESOURCES:
         problem = f"Invalid resourceType {acl.resource}"
@@ -145,9 +146,11 @@ def _check(acl: Acl) -> None:
         problem = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
     elif not acl.principal.startswith("User:") or acl.principal == "User:":
         problem = f"The principal must be User:name or User:*, not {acl.principal!r}"
-    elif not acl.host:
-        problem = "The host must be an IP address or *"
     elif max(len(acl.name), len(acl.principal) - len("User:"), len(acl.host)) > NAME_CHARACTERS_MAX:
         problem = f"Names, principals and hosts of ACLs have at most {NAME_CHARACTERS_MAX} characters."
+    elif not can_match(acl.host):
+        problem = f"The host must be an IP address, a network such as 10.0.0.0/8, or *; {acl.host!r} would match no client"
     if problem:
         raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
+    if network_of(acl.host) is not None:
+        check_finalized(image, RELEASE_0_3, f"An ACL for the network {acl.host}")

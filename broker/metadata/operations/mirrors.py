@@ -13,7 +13,7 @@ from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import LOCAL_SETTINGS, Mirror, SourceAccess, TopicOrigin
-from broker.metadata.operations.acls import CreateAcls
+from broker.metadata.operations.acls import CreateAcls, check_acl
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, partition_specs
@@ -143,6 +143,19 @@ class FollowTopics(OperationBase, frozen=True, omit_defaults=True):
             draft.add(r.PartitionsAdded(topic.topic_id, partition_specs(draft.image, replicas)))
 
 
+def check_copied_acls(image: MetadataImage, acls: Iterable[Acl]) -> None:
+    """Raise KafkaError if one of the source's ACLs would not be enforced here. A controller of an older version does not check that."""
+    for acl in acls:
+        try:
+            check_acl(image, acl)
+        except KafkaError as error:
+            raise _not_copied(acl, error.code, error.message) from error
+
+
+def _not_copied(acl: Acl, code: ErrorCode, reason: str) -> KafkaError:
+    return KafkaError(code, f"the ACL of {acl.principal} for {acl.name} cannot be stored: {reason}; remove it there, or use mirror alter --no-acls")
+
+
 class FollowAcls(OperationBase, frozen=True, omit_defaults=True):
     """`acls`: all of the source. All or none are taken: without one that denies, the others would allow too much."""
 
@@ -156,11 +169,11 @@ class FollowAcls(OperationBase, frozen=True, omit_defaults=True):
         present, wanted = stored_acls(draft.image, (*self.acls, *mirror.copied_acls)), set(self.acls)
         if removed := tuple(acl for acl in mirror.copied_acls if acl in present and acl not in wanted):
             draft.add(r.AclsChanged(removed=removed))
-        for acl, item in zip(self.acls, CreateAcls(self.acls).execute(draft).items, strict=True):
+        missing = tuple(acl for acl in self.acls if acl not in present)
+        for acl, item in zip(missing, CreateAcls(missing).execute(draft).items, strict=True):
             if item.error:
                 draft.rollback(before)
-                text = f"the ACL of {acl.principal} for {acl.name} cannot be stored: {item.message}; remove it there, or use mirror alter --no-acls"
-                raise KafkaError(ErrorCode(item.error), text)
+                raise _not_copied(acl, ErrorCode(item.error), item.message or "")
         own = present.difference(mirror.copied_acls)
         copied = tuple(acl for acl in dict.fromkeys(self.acls) if acl not in own)
         draft.add(r.MirrorChanged(self.name, replace(mirror, copied_acls=copied)))

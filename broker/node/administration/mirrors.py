@@ -15,7 +15,7 @@ from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.acls import acls_are_enforced
 from broker.metadata.operations.draft import check_level
-from broker.metadata.operations.mirrors import ChangeMirror, CreateMirror, DeleteMirror, check_new_mirror, find_mirror, topics_of
+from broker.metadata.operations.mirrors import ChangeMirror, CreateMirror, DeleteMirror, check_copied_acls, check_new_mirror, find_mirror, topics_of
 from broker.metadata.planning.assignment import check_replication_factor
 from broker.mirror.connection import SourceError
 from broker.mirror.following import follow_topics, make_plan, refusals
@@ -102,13 +102,20 @@ class MirrorRequests:
             found = await preview(mirror, source, topics, plan, self._free_bytes())
             if not plan.topics and not plan.refused:
                 found["notes"].append("no topic of the source matches yet; --topics is a regular expression for the whole name")
-            if mirror.acls and not acls_are_enforced(image, self._base.config.kafka):
-                found["notes"].append("ACLs are copied, but not enforced here; see docs/guides/acls.md")
+            found["notes"] += self._acl_warnings(mirror)
+            try:
+                check_copied_acls(image, await source.acls() if mirror.acls else ())
+            except KafkaError as error:
+                found["notes"].append(f"no ACL is copied: {error.message}")
             if not dry_run:
                 mirror = msgspec.structs.replace(mirror, cluster_id=source.cluster_id)
                 await context.controller.submit(CreateMirror(mirror), CHANGE_TIMEOUT_MS)
                 found["notes"] += refusals(await follow_topics(context, mirror, plan._replace(refused={})))
             return found | {"created": not dry_run}
+
+    def _acl_warnings(self, mirror: Mirror) -> list[str]:
+        ignored = mirror.acls and not acls_are_enforced(self._base.image(), self._base.config.kafka)
+        return ["ACLs are copied, but not enforced here; see docs/guides/acls.md"] if ignored else []
 
     def _free_bytes(self) -> int:
         """The workers of a machine share its disk."""
@@ -141,7 +148,9 @@ class MirrorRequests:
         with _explained("try again, or use --force if the source is lost"):
             mirror = find_mirror(self._base.image(), name)
             with Source(mirror) as source:
-                return msgspec.structs.asdict(await Promotion(self._service(), mirror, source, request).attempt())
+                outcome = await Promotion(self._service(), mirror, source, request).attempt()
+        outcome.warnings += self._acl_warnings(mirror)
+        return msgspec.structs.asdict(outcome)
 
     async def verify(self, name: str, topic: str, partition: int, offset: int) -> Json:
         """Compare the next part of a partition, which may be promoted already."""

@@ -14,6 +14,7 @@ from broker.security.mechanism import Identity, LoginError, LoginUnavailableErro
 from broker.security.principals import subject_of, user_of
 from broker.serving.services import Services
 from broker.settings import int_setting
+from raft.address import canonical_host
 
 _WRONG = {"password": "the user name or the password is wrong", "bearer": "the token is wrong", "certificate": "the certificate names no user"}
 
@@ -65,7 +66,7 @@ class HttpAccess:
         authorizer = self._ready()[0].authorizer
         if not authorizer.active:
             return True
-        rights = authorizer.rights_of(user or ANONYMOUS, host)
+        rights = authorizer.rights_of(user or ANONYMOUS, canonical_host(host))
         return rights.unlimited or rights.may(operation, resource, name)
 
     async def allows(self, user: str, host: str, operation: Operation) -> bool | None:

@@ -9,7 +9,7 @@ from broker.metadata.builder import image_records
 from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import Mirror, SourceAccess
 from broker.metadata.operations.draft import ControllerPolicy, Draft
-from broker.metadata.operations.mirrors import BeginPromotion, ChangeMirror, CreateMirror, EndPromotion, FollowAcls, FollowTopics
+from broker.metadata.operations.mirrors import BeginPromotion, ChangeMirror, CreateMirror, EndPromotion, FollowAcls, FollowTopics, check_copied_acls
 from broker.metadata.operations.operations import (
     ConfigChange,
     CreateAcls,
@@ -20,7 +20,7 @@ from broker.metadata.operations.operations import (
     SetConfigs,
     TopicKey,
 )
-from broker.metadata.records import FeatureLevelRaised, decode_records, encode_records
+from broker.metadata.records import AclsChanged, FeatureLevelRaised, decode_records, encode_records
 from broker.mirror.groups import replaces
 from broker.mirror.settings import settings_of_copy
 from broker.protocol._generated.describe_configs import DescribeConfigsResourceResult
@@ -85,6 +85,19 @@ def test_acls_follow_the_source_but_own_ones_stay(draft):
     ChangeMirror("old", acls=False).execute(draft)
     FollowAcls("old", ()).execute(draft)
     assert list(draft.image.acls.values()) == [(own, second)]
+
+
+@pytest.mark.parametrize(("host", "text"), [("10.0.0.0/8", "upgrade finalize"), ("localhost", "would match no client")])
+def test_no_acl_is_copied_beside_one_that_would_not_be_enforced(draft, host, text):
+    allow, deny = Acl(2, "t", 3, "User:a", "*", 3, 3), Acl(2, "t", 3, "User:a", host, 3, 2)
+    with pytest.raises(KafkaError, match=text):
+        check_copied_acls(draft.image, (allow, deny))
+    with pytest.raises(KafkaError, match=text):
+        FollowAcls("old", (allow, deny)).execute(draft)
+    assert not draft.image.acls
+    draft.add(AclsChanged(added=(deny,)))  # Version 0.2.0 has copied it; the others are still followed.
+    FollowAcls("old", (allow, deny)).execute(draft)
+    assert list(draft.image.acls.values()) == [(deny, allow)]
 
 
 def test_settings_of_a_copy():
