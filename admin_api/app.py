@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import difflib
 import html
-from typing import Any
+from typing import Annotated, Any
 
-from fastapi import FastAPI, Request, Response
+from fastapi import FastAPI, Query, Request, Response
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import RedirectResponse
 from starlette.exceptions import HTTPException
@@ -30,6 +30,7 @@ from admin_api.mirrors import mirror_routes
 from admin_api.rules import OPEN, PROBE, READ, needs
 from admin_api.tasks import task_routes
 from admin_api.topics import topic_routes
+from admin_api.upgrade import upgrade_routes
 from admin_api.users import user_routes
 from admin_api.view import ClusterDiagnostics, ClusterOperations, ClusterTasks, ClusterView
 from admin_api.workers import worker_routes
@@ -61,6 +62,7 @@ def create_app(
     app.include_router(topic_routes(operations))
     app.include_router(user_routes(operations))
     app.include_router(mirror_routes(operations))
+    app.include_router(upgrade_routes(operations))
     app.include_router(login_routes(view))
     app.include_router(worker_routes(view, config))
     app.include_router(page_routes())
@@ -91,9 +93,9 @@ def _add_health(app: FastAPI, view: ClusterView) -> None:
 
     @app.get("/health/ready", tags=["health"], responses=unavailable)
     @needs(PROBE)
-    async def ready() -> Response:
+    async def ready(exclude: Annotated[list[str] | None, Query(description="Codes of problems that do not count.")] = None) -> Response:
         """Readiness: the node serves clients."""
-        status_code, body = view.ready()
+        status_code, body = view.ready(",".join(exclude or ()).split(","))
         return answer(body, status_code)
 
     @app.get("/health/startup", tags=["health"], responses=unavailable)

@@ -14,16 +14,22 @@ from urllib.parse import unquote
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from admin_api.answers import error
 from admin_api.local_token import SOCKET_CLIENT
+from admin_api.rules import is_probe
 
-CONNECTIONS_MAX = 64
-"""Further connections are closed at once. Health probes, Prometheus and the command line need a few."""
+CONNECTIONS_MAX = 128
+"""A further connection replaces the one that has been idle longest. Only half may run other requests than probes, so a probe always finds room."""
 REQUEST_BYTES_MAX = 1024 * 1024
 """The largest requests list thousands of partitions."""
 IDLE_SECONDS = 30.0
-_TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than 1 MiB","hint":"divide the plan"}'
+_TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than %g MiB","hint":"divide it"}'
 _HEAD = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r\nConnection: close\r\n"
-TOO_LARGE = _HEAD + b"Content-Length: %d\r\n\r\n%s" % (len(_TOO_LARGE), _TOO_LARGE)
+
+
+def _too_large(limit_bytes: int) -> bytes:
+    body = _TOO_LARGE % (limit_bytes / (1 << 20))
+    return _HEAD + b"Content-Length: %d\r\n\r\n%s" % (len(body), body)
 
 
 def _tls_of(transport: asyncio.Transport) -> dict[str, Any]:
@@ -33,14 +39,27 @@ def _tls_of(transport: asyncio.Transport) -> dict[str, Any]:
 
 
 class Connection(asyncio.Protocol):
-    """Stands before uvicorn's protocol `http`. Closes connections beyond CONNECTIONS_MAX, those that finish no request or do not read a response
-    within IDLE_SECONDS, and those that send more than REQUEST_BYTES_MAX before their response.
+    """Stands before uvicorn's protocol `http`. Closes idle connections beyond CONNECTIONS_MAX, those that finish no request or do not read a
+    response within IDLE_SECONDS, and those that send more than REQUEST_BYTES_MAX before their response. `others`: all of one port.
     """
 
-    def __init__(self, app: ASGIApp, http: Callable[..., asyncio.Protocol], transports: set[asyncio.Transport], **options: Any) -> None:
+    def __init__(
+        self,
+        app: ASGIApp,
+        http: Callable[..., asyncio.Protocol],
+        others: set[Connection],
+        connections_max: int | None = None,
+        request_bytes_max: int | None = None,
+        **options: Any,
+    ) -> None:
         self._app = app
         self._http = http(**options | {"app_state": {"connection": self}})
-        self._transports = transports
+        self._others = others
+        self._now = asyncio.get_running_loop().time
+        self._connections_max = connections_max or CONNECTIONS_MAX
+        self._request_bytes_max = request_bytes_max or REQUEST_BYTES_MAX
+        self._active_s = self._now()
+        self._running = 0
         self._later = asyncio.get_running_loop().call_later
         self._begun = self._responses = self._answered = self._received_bytes = 0
         self._refused = False
@@ -50,25 +69,35 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport = transport
         self._http.connection_made(transport)
         self._tls = _tls_of(transport)
-        self._transports.add(transport)
+        self._others.add(self)
         # Never refused on the Unix socket: otherwise clients of the port could make the supervisor kill this worker.
         self._local = transport.get_extra_info("socket").family == socket.AF_UNIX
-        if len(self._transports) > CONNECTIONS_MAX and not self._local:
-            transport.abort()
-        else:
-            self._later(IDLE_SECONDS, self._check, 0)
+        self._later(IDLE_SECONDS, self._check, 0)
+        if len(self._others) > self._connections_max and not self._local:
+            self._make_room()
+
+    def _make_room(self) -> None:
+        idle = [one for one in self._others if not one._running and not one._local]
+        oldest = min(idle, key=lambda one: (one is self, one._transport.get_write_buffer_size() > 0, one._active_s))
+        self._others.discard(oldest)
+        oldest._transport.abort()
+
+    def _is_crowded(self) -> bool:
+        half = self._connections_max / 2
+        return len(self._others) > half and sum(one._running for one in self._others) >= half
 
     def data_received(self, data: bytes) -> None:
         if self._refused:  # discarded for a while: a client reads the response only when it has sent everything
             return
         self._received_bytes += len(data)
-        if self._received_bytes <= REQUEST_BYTES_MAX:
+        self._active_s = self._now()
+        if self._received_bytes <= self._request_bytes_max:
             self._http.data_received(data)
         elif self._responses == self._begun:
             self._transport.abort()
         else:
             self._refused = True
-            self._transport.write(TOO_LARGE)
+            self._transport.write(_too_large(self._request_bytes_max))
             if self._transport.can_write_eof():
                 self._transport.write_eof()
             self._later(IDLE_SECONDS, self._transport.abort)
@@ -79,7 +108,7 @@ class Connection(asyncio.Protocol):
         self.release()
 
     def release(self) -> None:
-        self._transports.discard(self._transport)
+        self._others.discard(self)
         del self._http  # it refers back to this
 
     def pause_writing(self) -> None:
@@ -102,11 +131,21 @@ class Connection(asyncio.Protocol):
         self._begun += 1
         if self._local:
             await GZipMiddleware(self._app, compresslevel=1)({**scope, "client": SOCKET_CLIENT}, receive, count)
+        elif self._is_crowded() and not is_probe(scope["path"]):
+            text = f"this port is busy with {self._connections_max // 2} requests"
+            await error(503, "unavailable", text, "try again, or use another node", {"Connection": "close", "Retry-After": "1"})(
+                scope, receive, count
+            )
         else:
-            await self._app({**scope, **self._tls}, receive, count)
+            self._running += 1
+            try:
+                await self._app({**scope, **self._tls}, receive, count)
+            finally:
+                self._running -= 1
+                self._active_s = self._now()
 
     def _check(self, answered_before: int) -> None:
-        if self._transport not in self._transports:
+        if self not in self._others:
             return
         if self._answered == answered_before and (self._transport.get_write_buffer_size() or self._answered == self._begun):
             self._transport.abort()

@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from admin_api.access import Gate, check_encrypted
 from admin_api.answers import error
 from admin_api.auditing import run_audited
-from admin_api.rules import Rules
+from admin_api.rules import READING, Rules, is_probe
 from broker.io import audit
 from broker.node.parts.refused import Refused
 
@@ -29,6 +29,8 @@ class Guard:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
+        if scope["method"] in READING and is_probe(scope["path"]):
+            scope = {**scope, "method": "GET"}  # HAProxy sends OPTIONS, and wget --spider HEAD. The server leaves out the body for HEAD.
         gate, rule = self._gate, self._rules.of(scope["method"], scope["path"])
         try:
             if not rule.plain and "caller" not in scope:

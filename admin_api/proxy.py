@@ -18,8 +18,8 @@ from admin_api.answers import error
 from admin_api.connections import CONNECTIONS_MAX
 from admin_api.gateway import Gateway
 
-REQUESTS_MAX = CONNECTIONS_MAX // 2
-"""The other connections are left for health probes. For the same reason, browsers may not keep theirs open."""
+REQUESTS_MAX = CONNECTIONS_MAX // 4
+"""Half of the requests that the port runs at a time. The others are left for metrics and commands."""
 READ_BYTES = 64 << 10
 _PASSED = (b"content-type", b"if-none-match")
 

@@ -49,6 +49,10 @@ REPAIR = CHANGE._replace(repair=True)
 SUPERVISOR = CHANGE._replace(audited=False)
 
 
+def is_probe(path: str) -> bool:
+    return path == "/health" or path.startswith("/health/")
+
+
 def needs(rule: Rule) -> Callable[[_T], _T]:
     """Declare the rule of a route's function, or of an application that is mounted."""
 

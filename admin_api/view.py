@@ -56,6 +56,14 @@ class DeletedTopics(Protocol):
     async def restore(self, name: str, topic_id: str, replace: bool) -> Json: ...
 
 
+class ClusterUpgrade(Protocol):
+    """`broker.node.administration.upgrade` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+
+    def status(self) -> Json: ...
+
+    async def finalize(self) -> Json: ...
+
+
 class ClusterOperations(Protocol):
     """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
@@ -67,6 +75,9 @@ class ClusterOperations(Protocol):
 
     @property
     def mirrors(self) -> ClusterMirrors: ...
+
+    @property
+    def upgrade(self) -> ClusterUpgrade: ...
 
     async def transfer_leader(self, target: int | None, topic: str | None, partition: int, source: int | None) -> Json: ...
 
@@ -167,7 +178,7 @@ class ClusterView(Protocol):
     def health(self) -> tuple[int, Json]:
         """(200 or 503, {"status", "cluster_size", "is_leader", ..., "reasons"})."""
 
-    def ready(self) -> tuple[int, Json]:
+    def ready(self, exclude: Sequence[str] = ()) -> tuple[int, Json]:
         """(200, {"status":"ready"}) or (503, {"status": "not_initialized", "catching_up" with "lag_entries", or "no_leader"})."""
 
     def startup(self) -> tuple[int, Json]:

@@ -31,6 +31,6 @@ EXPOSE 9092 9093 8080
 STOPSIGNAL SIGTERM
 # The check must not use a proxy: Docker can set http_proxy in every container.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=15s --retries=3 \
-  CMD ["python", "-c", "import os, urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:%s/health/ready' % os.environ.get('CHRONIK_ADMIN_PORT', '8080'), timeout=2)"]
+  CMD ["python", "-c", "import os, urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:%s/health/ready?exclude=disk_full' % os.environ.get('CHRONIK_ADMIN_PORT', '8080'), timeout=2)"]
 ENTRYPOINT ["chronik-server"]
 CMD ["start"]

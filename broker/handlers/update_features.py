@@ -1,13 +1,14 @@
-"""UpdateFeatures (key 57), versions 0-2: confirm the feature levels after an upgrade; they rise by themselves and cannot be lowered.
+"""UpdateFeatures (key 57), versions 0-2: finalize an upgrade, by asking for the highest `metadata.version`; levels cannot be lowered.
 
-v1 kind of change, validate only · v2 one result for all. Once a new level is confirmed, nodes of an older version cannot join.
+v1 kind of change, validate only · v2 one result for all. Kafka's levels rise by themselves, so any other request only confirms them.
 """
 
 from __future__ import annotations
 
 from broker.errors import ErrorCode, KafkaError
-from broker.metadata.levels import GROUP_KINDS
+from broker.metadata.levels import FEATURE_LEVEL, GROUP_KINDS, is_finalized
 from broker.metadata.operations.operations import UseLevel
+from broker.metadata.operations.upgrade import FinalizeUpgrade, check_finalizable
 from broker.network.request import Request
 from broker.protocol._generated.update_features import FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse
 from broker.security.acls import Operation
@@ -17,6 +18,9 @@ from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
 
+UPGRADE = 1
+"""The other kinds of change are downgrades. Whoever asks for one does not want to close the way back."""
+
 
 async def handle(services: Services, request: Request, body: UpdateFeaturesRequest) -> UpdateFeaturesResponse:
     levels, updates = finalized_levels(services.broker.image), body.feature_updates
@@ -24,10 +28,20 @@ async def handle(services: Services, request: Request, body: UpdateFeaturesReque
         if problem := _problem(update, levels):
             text = f"Invalid update version {update.max_version_level} for feature {update.feature}. {problem}"
             raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, text)
-    if not body.validate_only and any(update.max_version_level > FEATURES[update.feature].with_older_nodes for update in updates):
+    if any(update.feature == "metadata.version" and update.max_version_level == FEATURES[update.feature].highest for update in updates):
+        await _finalize(services, body)
+    elif not body.validate_only and any(update.max_version_level > FEATURES[update.feature].with_older_nodes for update in updates):
         await services.broker.controller.submit(UseLevel(GROUP_KINDS), body.timeout_ms)
     results = [UpdatableFeatureResult(feature=update.feature, error_message=None) for update in updates]
     return UpdateFeaturesResponse(error_message=None, results=results)
+
+
+async def _finalize(services: Services, body: UpdateFeaturesRequest) -> None:
+    image = services.broker.image
+    is_downgrade = any(update.allow_downgrade or update.upgrade_type != UPGRADE for update in body.feature_updates)
+    if not is_finalized(image, FEATURE_LEVEL) and not is_downgrade:
+        check_finalizable(image, image.brokers)
+        await services.broker.controller.submit(FinalizeUpgrade(FEATURE_LEVEL, body.validate_only), body.timeout_ms)
 
 
 def _problem(update: FeatureUpdateKey, levels: dict[str, int]) -> str:

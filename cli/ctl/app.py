@@ -32,6 +32,7 @@ from cli.ctl import (
     tokens,
     top,
     topic,
+    upgrade,
     user,
 )
 from cli.help import help_text
@@ -57,6 +58,7 @@ app.add_typer(tokens.app, name="token")
 app.add_typer(quota.app, name="quota")
 app.add_typer(schema.app, name="schema")
 app.add_typer(mirror.app, name="mirror")
+app.add_typer(upgrade.app, name="upgrade")
 
 
 data.add_to(app)

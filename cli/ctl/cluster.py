@@ -79,7 +79,7 @@ def health(session: Session, wait: WaitFlag = None) -> Answer:
 
 def status(session: Session, wait: WaitFlag = None) -> Answer:
     """Summarize the cluster. Exit code 1 if the cluster is not healthy."""
-    from cli.ctl import redundancy
+    from cli.ctl import redundancy, upgrade
 
     found = _health(session, wait)
     admin = session.admin()
@@ -100,6 +100,7 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         "topics": summary["topics"],
         "partitions": summary["partitions"],
         "topics_at_risk": at_risk,
+        "upgrade_finalized": summary.get("upgrade_finalized"),
     }
     text = [
         f"Cluster: {summary['cluster_id']}",
@@ -112,6 +113,8 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
     ]
     for warning in redundancy.warnings(at_risk, [one["node_id"] for one in members]):
         text += [f"Warning: {warning.text}", f"  {warning.remedy}"]
+    if data["upgrade_finalized"] is False and (pending := admin.ask(upgrade.PATH)).status == 200:
+        text += upgrade.summary(pending.data)
     return Answer(data, text, _code(found))
 
 

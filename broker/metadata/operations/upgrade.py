@@ -34,10 +34,11 @@ class FinalizeUpgrade(OperationBase, frozen=True, omit_defaults=True):
     """Sent only at an administrator's request. Idempotent."""
 
     level: int
+    validate_only: bool = False
 
     def execute(self, draft: Draft) -> OperationResult:
         available = draft.policy.available
         check_finalizable(draft.image, available() if available is not None else draft.image.brokers, self.level)
-        if draft.image.feature_level < self.level:
+        if draft.image.feature_level < self.level and not self.validate_only:
             draft.add(FeatureLevelRaised(self.level))
         return OperationResult()

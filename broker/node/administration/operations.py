@@ -16,6 +16,7 @@ from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
 from broker.node.administration.transfers import Transfers
+from broker.node.administration.upgrade import Upgrade
 from broker.node.administration.users import Users
 from broker.node.health.health import Health
 from broker.node.health.problems import named
@@ -45,6 +46,7 @@ class Operations:
         self._base = base
         self._progress = progress
         self._health = health
+        self.upgrade = Upgrade(base, health, self._check_current)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)
         self.deleted_topics = DeletedTopics(base, health)
@@ -58,6 +60,11 @@ class Operations:
                 raise Refused("no_leader", "the leader of the metadata is changing", "try again")
             raise Refused("no_leader", problem.reason, problem.action)
         return member
+
+    def _check_current(self) -> None:
+        self._member()
+        if self._progress.stage != "ready":
+            raise Refused("no_leader", "this node is starting or stopping, so its metadata may be out of date", "try again, or ask another node")
 
     def _broker(self, node: int) -> None:
         brokers = self._base.image().brokers

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from broker.metadata.levels import FEATURE_LEVEL, is_finalized
 from broker.metadata.operations.acls import acls_are_enforced
 from broker.metrics import Family
 from broker.node.health import kafka_exporter
@@ -78,10 +79,10 @@ class NodeView:
             body["problems"] = [msgspec.structs.asdict(problem) for problem in problems]
         return (503 if status == UNHEALTHY else 200), body
 
-    def ready(self) -> tuple[int, Json]:
-        """Ready unless the node is unhealthy."""
+    def ready(self, exclude: Sequence[str] = ()) -> tuple[int, Json]:
+        """Ready unless the node is unhealthy. `exclude`: codes of problems that do not count."""
         progress, meta = self._progress, self.meta
-        problems = [problem for problem in self._health.problems() if problem.severity == UNHEALTHY]
+        problems = [problem for problem in self._health.problems() if problem.severity == UNHEALTHY and problem.code not in exclude]
         if not problems:
             return 200, {"status": "ready"}
         body: dict[str, Any] = {"status": problems[0].code, "reasons": [problem.reason for problem in problems]}
@@ -109,6 +110,7 @@ class NodeView:
             "topics": len(image.topics),
             "partitions": sum(len(topic.partitions) for topic in image.topics.values()),
             "metadata_version": image.version,
+            "upgrade_finalized": is_finalized(image, FEATURE_LEVEL),
         }
 
     def leader(self) -> Json | None:

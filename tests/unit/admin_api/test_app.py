@@ -36,7 +36,7 @@ class FakeView:
             return 200, {"status": "healthy", "cluster_size": 3, "is_leader": True}
         return 503, {"status": "unhealthy", "cluster_size": 3, "is_leader": False, "reasons": ["no leader is known"]}
 
-    def ready(self):
+    def ready(self, exclude=()):
         return (200, {"status": "ready"}) if self.healthy else (503, {"status": "catching_up", "lag_entries": 12})
 
     def startup(self):
@@ -386,7 +386,7 @@ async def test_a_request_that_is_too_large_gets_an_answer(view):
     async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
         response = await client.post(f"http://127.0.0.1:{handle.port}/admin/cluster/reassign", content=bytes(3 << 20))
     await handle.stop()
-    assert (response.status_code, response.json()["hint"]) == (413, "divide the plan")
+    assert (response.status_code, response.json()["hint"]) == (413, "divide it")
 
 
 @pytest.mark.parametrize(("kind", "status"), [("text/plain", 401), ("text/plain; application/json", 401), ("", 401), ("application/json", 200)])

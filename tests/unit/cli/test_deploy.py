@@ -146,7 +146,7 @@ class TestImage:
             threading.Thread(target=server.handle_request, daemon=True).start()
             variables = {"CHRONIK_ADMIN_PORT": str(server.server_port), "http_proxy": f"http://127.0.0.1:{server.server_port}"}
             done = subprocess.run([sys.executable, *arguments], env=variables, capture_output=True, check=False)
-        assert (done.returncode, asked) == (code, ["/health/ready"])
+        assert (done.returncode, asked) == (code, ["/health/ready?exclude=disk_full"])
 
 
 def test_systemd_keeps_the_node_when_one_process_runs_out_of_memory() -> None:

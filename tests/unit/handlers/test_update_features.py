@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from broker.errors import ErrorCode
-from broker.metadata.levels import GROUP_KINDS
+from broker.metadata.levels import FEATURE_LEVEL, GROUP_KINDS
 from broker.metadata.operations.operations import UseLevel
+from broker.metadata.operations.upgrade import FinalizeUpgrade
 from broker.protocol._generated.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
 from broker.security.acls import Operation, Resource
 
@@ -30,11 +31,11 @@ async def update(world, levels, version=1, **more):
 
 
 @pytest.mark.parametrize("version", range(3))
-async def test_confirming_a_new_level_excludes_older_nodes(world, submitted, version):
+async def test_the_highest_metadata_version_finalizes(world, submitted, version):
     assert (await update(world, {"metadata.version": 33}, validate_only=True)).error_code == 0
-    assert submitted == []
+    assert submitted.pop() == FinalizeUpgrade(FEATURE_LEVEL, validate_only=True)
     response = await update(world, {"metadata.version": 33}, version)
-    assert (response.error_code, len(response.results), submitted) == (0, version < 2, [UseLevel(GROUP_KINDS)])
+    assert (response.error_code, len(response.results), submitted) == (0, version < 2, [FinalizeUpgrade(FEATURE_LEVEL)])
 
 
 @pytest.mark.parametrize(
@@ -51,3 +52,18 @@ async def test_levels_stay_while_a_node_is_older(world, submitted):
     world.broker.change_image(brokers={**brokers, 2: replace(brokers[2], feature_level=GROUP_KINDS - 1)})
     assert "upgrade them first" in (await update(world, {"metadata.version": 33})).error_message
     assert ((await update(world, {"metadata.version": 25})).error_code, submitted) == (0, [])
+
+
+async def test_other_features_and_downgrades_leave_the_way_back_open(world, submitted):
+    await update(world, {"share.version": 2})
+    for version, kind in ((0, {"allow_downgrade": True}), (1, {"upgrade_type": 2})):
+        request = UpdateFeaturesRequest(feature_updates=[FeatureUpdateKey(feature="metadata.version", max_version_level=33, **kind)])
+        await world.client().acall(request, UpdateFeaturesResponse, version)
+    assert submitted == [UseLevel(GROUP_KINDS)]
+
+
+async def test_nothing_is_sent_to_a_leader_that_may_run_the_last_release(world, submitted):
+    brokers = world.broker.image.brokers
+    world.broker.change_image(brokers={**brokers, 2: replace(brokers[2], feature_level=FEATURE_LEVEL - 1)})
+    assert "node 2 runs an older version" in (await update(world, {"metadata.version": 33})).error_message
+    assert submitted == []

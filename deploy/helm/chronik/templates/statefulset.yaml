@@ -98,8 +98,8 @@ spec:
             httpGet: {path: /health/live, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /health/ready, port: admin}
+          readinessProbe:  # with full disks, clients must still reach the nodes to read and to delete
+            httpGet: {path: "/health/ready?exclude=disk_full", port: admin}
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
