@@ -1,4 +1,4 @@
-"""Runs every command of docs/reference/kraft-ctl.md, in its order, on a real cluster of four nodes."""
+"""Runs every command of docs/reference/kraft-ctl.md and then of kraft_ctl_outputs.md on a real cluster of four nodes."""
 
 from __future__ import annotations
 
@@ -89,5 +89,7 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
             "allow everything": lambda _: ctl("config unset broker all authorizer.class.name super.users"),
         }
         rewrite = request.config.getoption("--rewrite-golden", default=False)
-        runner(cluster, tmp_path, scenes, rewrite, installed=False).run(ROOT / "docs" / "reference" / "kraft-ctl.md")
+        reader = runner(cluster, tmp_path, scenes, rewrite, installed=False)
+        reader.run(ROOT / "docs" / "reference" / "kraft-ctl.md")
+        reader.run(Path(__file__).with_name("kraft_ctl_outputs.md"))
         assert cluster.surprises() == []

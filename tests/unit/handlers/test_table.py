@@ -17,8 +17,10 @@ def test_the_page_is_up_to_date() -> None:
 
 
 def test_every_api_key_is_listed_once() -> None:
-    rows = [line.split("|")[1].strip() for line in render().splitlines() if line.startswith("|")]
+    page = render()
+    rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("|")]
     numbers = [int(cell) for cell in rows if cell.isdigit()]
+    numbers += [key for key, api in APIS.items() if f" {api.name} ({key})" in page]
     assert sorted(numbers) == sorted(APIS)
 
 

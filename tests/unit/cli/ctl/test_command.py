@@ -145,7 +145,7 @@ def test_completion_without_a_cluster_prints_nothing() -> None:
 
 
 def test_the_page_shows_every_command() -> None:
-    page = (ROOT / "docs" / "reference" / "kraft-ctl.md").read_text()
+    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
     groups = {one.name for one in app.registered_groups}
     assert [path for path in commands(app) if path and path[-1] not in groups and " ".join(path) not in page] == []
 
