@@ -13,7 +13,7 @@ from sphinx.application import Sphinx
 
 DOCS = Path(__file__).parent
 SECTIONS = {
-    "getting-started": ["../README"],
+    "getting-started": ["Overview <../README>"],
     "guides": [],
     "operations": [],
     "reference": ["../CHANGELOG"],
