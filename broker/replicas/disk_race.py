@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from raft.api import Clock
 from raft.core.leader import new_entry
 from raft.core.replica_id import node_of
+from raft.driver import Driver
 from raft.group import RaftGroup
 from wal.entry import EntryKind
 
@@ -53,9 +53,9 @@ def choose_groups(groups: Iterable[RaftGroup], peers: Collection[int]) -> list[R
     return chosen
 
 
-async def race(groups: Sequence[RaftGroup], clock: Clock) -> Result:
+async def race(groups: Sequence[RaftGroup], driver: Driver) -> Result:
     """Run one race in `groups`, which this node leads."""
-    entries = []
+    clock, entries = driver.clock, []
     for group in groups:
         if group.core.propose((new_entry(EntryKind.NOOP, b"", 0),)):
             entries.append((group, group.term, group.log.last_index))
@@ -75,7 +75,8 @@ async def race(groups: Sequence[RaftGroup], clock: Clock) -> Result:
             own_ms = elapsed_ms
         if elapsed_ms < RACE_MS_MIN:
             continue
-        winners = {node: ms for node, ms in stored_ms.items() if own_ms >= max(SLOW_MS, FACTOR * ms)}
+        slowest_ms = max(own_ms, driver.flushing.running_ms) if waiting else own_ms
+        winners = {node: ms for node, ms in stored_ms.items() if slowest_ms >= max(SLOW_MS, FACTOR * ms)}
         if any(successors(group, winners) for group, _, _ in entries):
             return Result(own_ms, winners)
         if not waiting or elapsed_ms >= RACE_MS_MAX:

@@ -30,6 +30,8 @@ SUSPECT_MS = 250
 """One flush of this length starts races. Shorter slow flushes must occur in two checks in a row."""
 LOSING_MS = 1_000
 """The node limps when it has lost races for so long. One race counts for at most a third, because the process may have been paused."""
+HUNG_MS = 3_000
+"""While a flush has run so long, one lost race is enough. A node that leads nothing cannot race, and limps at once."""
 DRAWS_MAX = 3
 REST_MS = 5_000
 """Pause after races that found no faster majority, unless the disk gets much worse."""
@@ -93,6 +95,8 @@ class SlowDisk:
         usual_ms = min(self._winners.values(), default=0)
         self.probation.advance(now_ms - self._checked_ms, flush_ms >= min(max(SLOW_MS, (FACTOR - 1) * usual_ms), LOSING_MS))
         self._checked_ms = now_ms
+        if not self.limping and self._hangs() and not self._leads():
+            self._limp(dict.fromkeys(self._peers(), 0))
         self._publish()
         if flush_ms == NEVER:
             return
@@ -110,10 +114,16 @@ class SlowDisk:
             log.info("the disk is well again: this node may take its leaderships back")
             self._troubles.clear(LIMPING)
         driver.context.limping = self.limping
-        self._memory.set_drained(self.limping and not any(group.serving for group in driver.groups.values()))
+        self._memory.set_drained(self.limping and not self._leads())
         if self.limping and not self._announcing:
             self._announcing = True
             self._tasks.spawn(self._announce())
+
+    def _hangs(self) -> bool:
+        return self._driver.flushing.running_ms >= HUNG_MS
+
+    def _leads(self) -> bool:
+        return any(group.serving for group in self._driver.groups.values())
 
     def _peers(self) -> frozenset[int]:
         return alive_nodes(self._driver) - {self._driver.identity.node}
@@ -122,12 +132,12 @@ class SlowDisk:
         try:
             lost_ms = draws = 0
             while groups := choose_groups(self._driver.groups.values(), self._peers()):
-                own_ms, winners = await race(groups, self._clock)
+                own_ms, winners = await race(groups, self._driver)
                 if winners:
                     lost_ms, draws = lost_ms + min(own_ms, LOSING_MS // 3), 0
                 else:
                     lost_ms, draws = max(lost_ms - 2 * SLOW_MS, 0), draws + 1
-                if lost_ms >= LOSING_MS:
+                if lost_ms >= LOSING_MS or (winners and self._hangs()):
                     await self._hand_over(winners)
                     return
                 if draws == DRAWS_MAX:
@@ -136,13 +146,16 @@ class SlowDisk:
         finally:
             self._racing = False
 
-    async def _hand_over(self, winners: dict[int, int]) -> None:
-        """Spread the leaderships over the winners, `__meta` first. A node that has limped lately is the last choice."""
+    def _limp(self, winners: dict[int, int]) -> None:
         self._winners = winners
         self.probation.begin()
         until = f"until it has been well for {self.probation.left_ms // 1000} s"
         self._troubles.report(LIMPING, f"the disk has hung or was much slower than those of other nodes; they lead in place of this node {until}")
         self._publish()
+
+    async def _hand_over(self, winners: dict[int, int]) -> None:
+        """Spread the leaderships over the winners, `__meta` first. A node that has limped lately is the last choice."""
+        self._limp(winners)
         avoided, load = self._leadership.avoided(self._clock.now_ms()), Counter[int]()
 
         def successor(group: RaftGroup) -> int | None:

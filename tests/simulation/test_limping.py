@@ -150,6 +150,23 @@ def test_the_last_hung_disk_of_three_hands_over():
         scene.wait(lambda: not scene.led(3), 3)
 
 
+def test_a_hung_disk_hands_over_to_slow_ones():
+    with playing() as scene:
+        scene.disks(300, 1, 2)
+        scene.disks(HUNG, 3)
+        scene.wait(lambda: not scene.led(3), 6)
+
+
+def test_a_hung_node_that_leads_nothing_gets_nothing_back():
+    with playing() as scene:
+        for group in scene.nodes[1].groups.values():
+            scene.nodes[1].clock.run(lambda group=group: group.transfer_leadership(2))
+        scene.run(0.5)
+        before = scene.leaders()
+        scene.disks(HUNG, 1)
+        assert scene.run(8) < 1 and scene.leaders() == before and scene.limping() == {1}
+
+
 def test_a_partition_with_two_replicas_keeps_its_leader():
     with playing() as scene:
         scene.cluster.administrator.ask(lambda one: one.node.base.controller.create_topics([NewTopic("two", 3, 2)], 5_000, False), lambda _: None)
