@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raft.api import Clock, Disk
+from raft.api import Clock, Disk, Lane
 from raft.peer import Peer, Timing
+from raft.promises import Promises
+from raft.slack import DELAYS_PER_TICK, Slack
 from raft.timers import Timers
 from wal.entry import GroupId
 
@@ -33,6 +35,9 @@ class Context:
         self.timing = timing
         self.peers: dict[int, Peer] = {}  # nodes in the metadata and connected nodes: our metadata may not have the newest node yet
         self.timers = Timers()
+        self.slack = Slack(DELAYS_PER_TICK)  # grows while our own ticks are late
+        self.promises = Promises(disk, timing.election_timeout_min)
+        self.pause_ms = 0  # length of a pause of this process that has just ended; the responses of that time may not be read yet
         self.stopped = False
         self.limping = False  # the disk of this node is much slower than those of its peers, so they should win elections
         self.turn_scheduled = False
@@ -49,6 +54,18 @@ class Context:
         self.uncommitted_groups = 0
         self._on_turn = on_turn
         self._on_fatal = on_fatal
+
+    def timeout_for(self, peer: Peer) -> int:
+        """The election timeout, extended while this node or the peer is overloaded. Never for a lease."""
+        return self.timing.election_timeout_min + max(self.slack.ms, peer.slack.ms)
+
+    def slack_ms(self) -> int:
+        """The largest slack of this node and the connected peers; 0 unless one of them is overloaded."""
+        most = self.slack.ms
+        for peer in self.peers.values():
+            if peer.slack.ms > most and peer.out[Lane.CONTROL]:
+                most = peer.slack.ms
+        return most
 
     def schedule_turn(self) -> None:
         if not self.turn_scheduled and not self.stopped:

@@ -85,6 +85,7 @@ class Driver:
         self._timing = settings.timing
         self._next_beat_ms = 0
         self._last_tick_ms = 0
+        self._tick_due_ms = 0
         self._timer = 0  # number of the timer that counts
         self._sleeping = False
         self._first_commits: dict[GroupId, None] = {}  # groups whose followers wait only for the commit of a new leader's no-op
@@ -285,7 +286,7 @@ class Driver:
         wanted, self.context.beats_wanted = self.context.beats_wanted, {}
         for node in wanted:
             peer = self.peers.get(node)
-            if peer is not None and peer.out[Lane.CONTROL]:
+            if peer is not None and peer.out[Lane.CONTROL] and not peer.congested:
                 self.post.beat(peer)
 
     # Timer
@@ -298,7 +299,9 @@ class Driver:
             now, timing = self.clock.now_ms(), self._timing
             if now - self._last_tick_ms > timing.election_timeout_min // 2:
                 log.warning("no tick for %d ms: the process was stopped or is overloaded", now - self._last_tick_ms)
-                self.elections.after_pause(now)
+                self.elections.after_pause(now, now - self._last_tick_ms)
+            if now - self._tick_due_ms > timing.late_after:
+                context.slack.grow(now, now - self._tick_due_ms, timing.election_timeout_min)
             self._last_tick_ms = now
             if now >= self._next_beat_ms:
                 due_ms = now if self._sleeping else self._next_beat_ms
@@ -327,16 +330,20 @@ class Driver:
             delay_ms = self._next_beat_ms + timing.beat_interval - now
         elif woken:  # followers wake up together when their leader dies; if they ticked together, they would often split the votes
             delay_ms -= (now - self._last_tick_ms) % timing.tick_interval
+        self._tick_due_ms = min(self._tick_due_ms, now + delay_ms) if woken and now > self._last_tick_ms else now + delay_ms
         self.clock.call_later(delay_ms, partial(self._tick, self._timer))
 
     def _on_beat(self, now: int) -> None:
+        self.elections.fade_slack(now)
+        self.context.promises.maybe_save(now)
         self._send_commits()
         for group in self.catching_up.retry():
             if not group.closed:
                 self._process_now(group)
         few, recent_ms = len(self.peers) <= FEW_PEERS, now - self._timing.rare_beat_delay - self._timing.beat_interval // 2
         for peer in list(self.peers.values()):
-            if peer.out[Lane.CONTROL] and (few or peer.beat_ms <= recent_ms or peer.needs_every_beat()):
+            backed_up = (peer.slack.ms > 0 or self.context.slack.ms > 0) and not peer.has_room_for_beat(now)
+            if peer.out[Lane.CONTROL] and (few or peer.beat_ms <= recent_ms or peer.needs_every_beat()) and not backed_up:
                 self.post.beat(peer)
             self.elections.check_peer(peer, now)
 

@@ -2,6 +2,7 @@
 
 The core guarantees safety; the rules here decide how soon a group has a leader. One exception: `leader_alive` (votes are refused while a leader is
 alive) and the lease in `RaftGroup.lease_valid` rely on the same timeouts. Change them only together (Raft thesis 4.2.3 and 6.4.1).
+Overload extends the timeouts here (`raft.slack`), and a lease only by what followers have promised (`raft.promises`).
 """
 
 from __future__ import annotations
@@ -76,6 +77,8 @@ class Elections:
         self._crowd_ms = 0  # the most that an armed timer may be longer because of other groups
         self.busy = False  # work that is not urgent should wait: many groups wait for an election, or did so a moment ago
         self._crowded_ms = NEVER  # when a tick last saw that
+        self._resumed_ms = 0  # when the last pause of this process ended
+        self._faded_ms = 0
         self._waiting: dict[GroupId, None] = {}  # groups whose campaign could not win, because no majority responds
 
     # Following
@@ -83,6 +86,7 @@ class Elections:
     def follow(self, group: RaftGroup, peer: Peer) -> None:
         """Follow the peer as the group's leader: its heartbeats replace the election timer."""
         group.followed = peer
+        group.promised_until_ms = NEVER
         group.campaigns = 0
         peer.following.add(group.group_id)
         self._clear_orphan(group)
@@ -123,6 +127,7 @@ class Elections:
             if group is not None:
                 group.followed = None
                 group.contact_ms = max(group.contact_ms, peer.heard_ms)
+                group.promised_until_ms = peer.promised_until_ms
                 self._clear_orphan(group)
                 group.orphaned_by = peer
                 peer.orphans.add(group_id)
@@ -144,35 +149,41 @@ class Elections:
     def peer_refused(self, peer: Peer) -> None:
         """The peer's process has ended: groups that it led campaign after a short timeout. If the peer is alive after all, the pre-vote fails."""
         peer.refused = True
+        peer.slack.ms = 0
         self._orphan_followers(peer, True)
         orphans = sorted(peer.orphans)
         for group_id in orphans:
             group = self._groups.get(group_id)
             if group is not None and group.core.role != Role.LEADER:
-                group.contact_ms = NEVER
+                group.contact_ms = group.promised_until_ms = NEVER
         self._backlog.add("timeout", peer.node, orphans, self._arm_orphan)
 
     def heard(self, peer: Peer) -> None:
         """A heartbeat from the peer has arrived."""
-        peer.heard_ms = self._context.clock.now_ms()
+        context = self._context
+        now = peer.heard_ms = context.clock.now_ms()
+        peer.promise_ms = context.promises.give(peer.node, peer.slack.ms, now) if peer.slack.ms else 0
+        if peer.promise_ms:
+            peer.promised_until_ms = max(peer.promised_until_ms, now + self._timing.election_timeout_min + peer.promise_ms)
         if peer.suspected:
             peer.suspected = False
             self._on_peer_silent(peer.node, False)
 
     def check_peer(self, peer: Peer, now: int) -> None:
         """Check whether the peer still sends heartbeats and responds to ours. Called in each heartbeat round."""
-        timeout = self._timing.election_timeout_min
+        timeout = self._context.timeout_for(peer)
         peer.check_congestion(now, self._timing)
-        peer.check_stall(now, self._timing)
+        peer.check_stall(now, timeout)
         if peer.into[Lane.CONTROL]:
             silence = now - peer.heard_ms
             delay = 0 if peer.following or len(self._context.peers) <= FEW_PEERS else self._timing.rare_beat_delay
+            delay += timeout - self._timing.election_timeout_min
             if silence > self._timing.suspect_after + delay and not peer.suspected:
                 peer.suspected = True
                 self._on_peer_silent(peer.node, True)
             if silence > timeout and peer.following:
                 self.peer_fell_silent(peer, now)
-        if not peer.silent and (peer.acked_ms == NEVER or now - peer.acked_ms > timeout):
+        if not peer.silent and (peer.acked_ms == NEVER or now - peer.acked_ms > timeout + self._context.pause_ms):
             peer.silent = True
             self.watch_led_with(peer)
 
@@ -185,7 +196,8 @@ class Elections:
         self._arm_orphan(group)
         if group.orphaned_by is not None and self._timers.is_armed(group.group_id, TimerKind.ELECTION):
             spread = max(1, self._timing.election_timeout_max - self._timing.election_timeout_min)
-            self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + self._random.randrange(spread))
+            from_ms = self._context.clock.now_ms() + (spread if self._context.limping else 0)
+            self._timers.arm(group.group_id, TimerKind.ELECTION, from_ms + self._random.randrange(spread))
 
     def _follow_or_wait(self, group: RaftGroup) -> None:
         """The term, role or leader of a group that we do not lead has changed: stop following the former leader, and arm the election timer."""
@@ -209,11 +221,25 @@ class Elections:
     def leader_alive(self, group: RaftGroup) -> bool:
         """Whether this replica has a live leader and therefore refuses to vote."""
         if group.core.role == Role.LEADER:
-            return group.lease_valid()
+            return group.lease_valid() or (self._context.slack_ms() > 0 and not group.core.transferee)  # its lease may have gaps
         heard, peer = group.contact_ms, group.followed
         if peer is not None and peer.heard_ms > heard:
             heard = peer.heard_ms
-        return heard != NEVER and self._context.clock.now_ms() - heard < self._timing.election_timeout_min
+        now = self._context.clock.now_ms()
+        if now < (group.promised_until_ms if peer is None else peer.promised_until_ms):
+            return True
+        if heard == NEVER:
+            return False
+        leader = self._context.peers.get(node_of(group.core.leader))
+        timeout = self._timing.election_timeout_min if leader is None else self._context.timeout_for(leader)
+        return now - heard < timeout
+
+    def withholds_vote(self, group: RaftGroup) -> bool:
+        """Whether a leader may still have a lease that the former process of this node has confirmed."""
+        return self._context.clock.now_ms() < group.votes_from_ms or self._is_bound(group)
+
+    def _is_bound(self, group: RaftGroup) -> bool:
+        return self._context.promises.is_bound(self._context.clock.now_ms()) and len(group.core.membership.members) > 1
 
     # Election timer
 
@@ -235,8 +261,10 @@ class Elections:
                 low += min(crowd, high - low)  # after a restart, the leader of the last term campaigns first: it has voted for itself
             high += crowd
             self._crowd_ms = max(self._crowd_ms, crowd)
+        if self._context.limping and len(core.membership.electorate) > 1 and not (group.preferred and not group.log.last_index):
+            low, high = high, 2 * high - low  # replicas with sound disks go first
         backoff, now = min(max(1, group.leaderless_terms - 1), BACKOFF_MAX), self._context.clock.now_ms() - waited_ms
-        group.campaign_from_ms = now + backoff * low
+        group.armed_ms, group.campaign_from_ms = now, now + backoff * low
         self._timers.arm(group.group_id, TimerKind.ELECTION, now + backoff * self._random.randrange(low, high))
         self.busy |= self._crowded
 
@@ -258,7 +286,14 @@ class Elections:
         if group.fresh and group.core.leader == 0:
             self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + self._random.randrange(10, 30))
 
-    def after_pause(self, now: int) -> None:
+    def require_term(self, group: RaftGroup, term: int) -> None:
+        """Lead the group only in `term` or a later one. A leader of an earlier term has itself elected again."""
+        group.core.term_min = term
+        if group.core.role == Role.LEADER and group.core.term < term:
+            self._timers.arm(group.group_id, TimerKind.CHECK_QUORUM, self._context.clock.now_ms())
+            self._context.schedule_turn()
+
+    def after_pause(self, now: int, pause_ms: int) -> None:
         """The process was paused or overloaded: do not count that time as silence of the peers.
 
         Election timers are not restarted; otherwise a node that is too slow for its groups would never elect a leader. If a leader is alive, the
@@ -267,6 +302,19 @@ class Elections:
         for peer in self._context.peers.values():
             if peer.into[Lane.CONTROL]:
                 peer.heard_ms = now
+        self._context.pause_ms, self._resumed_ms = pause_ms, now
+
+    def fade_slack(self, now: int) -> None:
+        """Return step by step to the configured timeouts. Called in each heartbeat round; the time by which that is late does not count."""
+        context = self._context
+        passed, self._faded_ms = min(now - self._faded_ms, 2 * self._timing.beat_interval), now
+        if now - self._resumed_ms > self._timing.election_timeout_min:
+            context.pause_ms = 0
+        if context.slack.ms:
+            context.slack.fade(passed)
+        for peer in context.peers.values():
+            if peer.slack.ms:
+                peer.slack.fade(passed)
 
     @property
     def has_timers(self) -> bool:
@@ -334,6 +382,10 @@ class Elections:
         if self.leader_alive(group):  # a short timer from the backlog may be late; the leader's lease counts on our vote
             self.arm(group)
             return
+        if self._is_bound(group) or self._awaits_election(group):
+            delay_ms = self._random.randrange(self._timing.refused_timeout_min, self._timing.refused_timeout_max + self._context.slack_ms() // 4)
+            self._timers.arm(group.group_id, TimerKind.ELECTION, self._context.clock.now_ms() + delay_ms)
+            return
         if not self._can_be_won(group):
             if group.campaigns or (self._crowded and not core.leader):  # a first campaign forgets the former leader
                 self._waiting[group.group_id] = None
@@ -347,6 +399,29 @@ class Elections:
         self.arm(group)
         group.touch()
 
+    def _awaits_election(self, group: RaftGroup) -> bool:
+        """Whether an election is under way that a campaign would only spoil or repeat. It gets a whole timeout, even if the timer was short."""
+        core, slack = group.core, self._context.slack_ms()
+        if self._context.clock.now_ms() - group.armed_ms >= self._timing.election_timeout_min + slack:
+            return False
+        voters = self._responding_voters(group)
+        if core.role == Role.CANDIDATE:
+            return not core.is_settled() or any(voter not in core.votes for voter in voters)
+        if core.role == Role.PRE_CANDIDATE:  # a node that has responded to a later heartbeat has dropped the request
+            return slack > 0 and any(voter not in core.votes and peer.acked_ms < group.armed_ms for voter, peer in voters.items())
+        if group.leaderless_terms:
+            return core.vote in voters
+        return bool(voters) and not core.term and not group.preferred  # the preferred replica goes first
+
+    def _responding_voters(self, group: RaftGroup) -> dict[int, Peer]:
+        """The other voters whose nodes are connected and respond to our heartbeats."""
+        found = {}
+        for replica in group.core.membership.electorate:
+            peer = self._context.peers.get(node_of(replica))
+            if peer is not None and not peer.silent and peer.acked_ms != NEVER:
+                found[replica] = peer
+        return found
+
     def _can_be_won(self, group: RaftGroup) -> bool:
         """Whether this replica and the peers that respond to our heartbeats form a quorum."""
         core, peers = group.core, self._context.peers
@@ -357,13 +432,16 @@ class Elections:
                 near.append(replica)
         return core.is_quorum(near)
 
-    def answered(self, peer: Peer, beat: int) -> None:
+    def answered(self, peer: Peer, beat: int, promise_ms: int) -> None:
         """The peer has responded to a heartbeat. If it does so in time, for the first time or again, retry elections that had too few voters."""
         now = self._context.clock.now_ms()
-        peer.beat_answered(beat, now)
+        delay_ms = peer.delay_ms(now)
+        if delay_ms > self._timing.congested_after:
+            peer.slack.grow(now, delay_ms, self._timing.election_timeout_min)
+        peer.beat_answered(beat, now, promise_ms)
         if peer.congested:
             peer.check_congestion(now, self._timing)
-        if peer.silent and peer.acked_ms != NEVER and now - peer.acked_ms <= self._timing.election_timeout_min:
+        if peer.silent and peer.acked_ms != NEVER and now - peer.acked_ms <= self._context.timeout_for(peer):
             peer.silent = False
             waiting, self._waiting = self._waiting, {}
             self._backlog.add("retry", peer.node, list(waiting), self._retry)
@@ -399,6 +477,7 @@ class Elections:
         if role == Role.LEADER and (not was_leader or term_changed):
             self._became_leader(group)
         elif role == Role.CANDIDATE:
+            group.armed_ms = self._context.clock.now_ms()
             log_messages.election_started(group)
         elif role == Role.FOLLOWER and leader and leader_changed:
             log.debug("%s term %d: following node %d", group.name, term, node_of(leader))
@@ -446,7 +525,7 @@ class Elections:
         self._clear_orphan(group)
         group.campaigns = 0
         group.fresh = False
-        group.contact_ms = NEVER
+        group.contact_ms = group.promised_until_ms = NEVER
         self._timers.disarm(group.group_id, TimerKind.ELECTION)
         for peer in self._context.peers.values():
             peer.agreed.pop(group.group_id, None)
@@ -491,12 +570,25 @@ class Elections:
         return [group_id for group_id, group in self._groups.items() if group.core.role == Role.LEADER]
 
     def _check_quorum(self, group: RaftGroup) -> None:
-        if group.core.role != Role.LEADER:
+        core, context = group.core, self._context
+        if core.role != Role.LEADER:
             return
-        now, timeout = self._context.clock.now_ms(), self._timing.election_timeout_min
-        contact = group.quorum_contact_ms(now)
-        if contact == NEVER or now - contact >= timeout:
-            text = "%s term %d: no majority has responded for %d ms; stepping down"
-            self._repeated.write(now, logging.WARNING, _LOST_QUORUM, group.group_id, text, group.name, group.term, timeout)
-            group.core.quorum_lost()
+        if core.term < core.term_min:
+            core.resign()
+            core.campaign()
+            self.role_changed(group)
             group.touch()
+            return
+        now, timeout = context.clock.now_ms(), self._timing.election_timeout_min
+        contact = group.quorum_contact_ms(now)
+        if contact != NEVER and now - contact < timeout:
+            return
+        waited_ms = now - max(contact, group.confirmed_ms)
+        left_ms = timeout + context.slack_ms() + context.pause_ms - waited_ms
+        if left_ms <= 0:
+            text = "%s term %d: no majority has responded for %d ms; stepping down"
+            self._repeated.write(now, logging.WARNING, _LOST_QUORUM, group.group_id, text, group.name, group.term, waited_ms)
+            core.quorum_lost()
+            group.touch()
+        elif not core.is_quorum([core.replica, *[voter for voter in self._responding_voters(group) if group.answered_ms(voter) != NEVER]]):
+            self._timers.arm(group.group_id, TimerKind.CHECK_QUORUM, now + min(left_ms, timeout))

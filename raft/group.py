@@ -55,10 +55,12 @@ class RaftGroup:
         "_context",
         "_on_damage",
         "applied_index",
+        "armed_ms",
         "at_end",
         "campaign_from_ms",
         "campaigns",
         "closed",
+        "confirmed_ms",
         "contact_ms",
         "core",
         "dirty",
@@ -80,6 +82,7 @@ class RaftGroup:
         "owner",
         "preferred",
         "progress_moved",
+        "promised_until_ms",
         "reading",
         "reads_waiting",
         "serving",
@@ -113,6 +116,8 @@ class RaftGroup:
         self.dirty = False
         self.dirty_after_commit = False  # see `DriverSettings.crowded_groups`
         self.eager_commit = False  # send a new commit index to followers at once, not with the next heartbeat
+        self.armed_ms = 0  # when the current election timeout began
+        self.confirmed_ms = 0  # when the current timeout of check-quorum began
         self.campaign_from_ms = 0  # lower bound of the current election timeout
         self.campaigns = 0  # elections started since a leader was known
         self.leaderless_terms = 0  # terms that have begun since a leader was known
@@ -123,6 +128,7 @@ class RaftGroup:
         self.orphaned_by: Peer | None = None
         self.uncommitted: list[tuple[int, int]] = []  # (index, bytes) of our proposals that are not known to be committed
         self.contact_ms = NEVER  # when the last message of the current leader arrived
+        self.promised_until_ms = NEVER  # end of our promises to the leader that this replica has stopped following
         self.votes_from_ms = 0  # until then, a leader may have a lease that the former process of this node has confirmed
         self.reading = False  # entries to apply are being read from disk
         self.progress_moved = False
@@ -160,10 +166,11 @@ class RaftGroup:
         """Check the group in the next turn, because its core has received something."""
         self._context.touch(self.group_id)
 
-    def quorum_contact_ms(self, now_ms: int) -> int:
+    def quorum_contact_ms(self, now_ms: int, promised: bool = False) -> int:
         """Latest time T such that a majority has confirmed our leadership in response to messages sent at T or later; NEVER if none.
 
-        A peer counts only if it has agreed on our current term in the current session (Raft thesis 6.4).
+        A peer counts only if it has agreed on our current term in the current session (Raft thesis 6.4). `promised`: add to each time
+        what the peer has promised with its response.
         """
         core, peers, group_id = self.core, self._context.peers, self.group_id
         term = core.term
@@ -175,7 +182,10 @@ class RaftGroup:
                     times.append(now_ms)
                     continue
                 peer = peers.get(node)
-                times.append(peer.acked_ms if peer is not None and peer.agreed.get(group_id) == term else NEVER)
+                if peer is None or peer.agreed.get(group_id) != term or peer.acked_ms == NEVER:
+                    times.append(NEVER)
+                else:
+                    times.append(peer.acked_ms + peer.lease_extra_ms if promised else peer.acked_ms)
             if times:
                 times.sort()
                 worst = min(worst, times[(len(times) - 1) // 2])
@@ -186,7 +196,7 @@ class RaftGroup:
         if not self.serving or core.role != Role.LEADER or core.transferee:
             return False  # the target of a transfer may be elected while our lease still runs (Raft thesis 6.4.1)
         now = self._context.clock.now_ms()
-        contact = self.quorum_contact_ms(now)
+        contact = self.quorum_contact_ms(now, True)
         return contact != NEVER and contact + self._context.timing.lease > now
 
     def watch_quorum(self, confirmed_ms: int = NEVER) -> None:
@@ -199,7 +209,8 @@ class RaftGroup:
         if not context.timers.is_armed(self.group_id, TimerKind.CHECK_QUORUM):
             now = context.clock.now_ms()
             contact = max(self.quorum_contact_ms(now), confirmed_ms)
-            context.timers.arm(self.group_id, TimerKind.CHECK_QUORUM, (now if contact == NEVER else contact) + context.timing.election_timeout_min)
+            self.confirmed_ms = now if contact == NEVER else contact
+            context.timers.arm(self.group_id, TimerKind.CHECK_QUORUM, self.confirmed_ms + context.timing.election_timeout_min)
 
     def read_index(self, done: Callable[[int], None]) -> None:
         """ReadIndex (Raft section 8, thesis 6.4): return the current commit index after a majority has responded to a new heartbeat."""
@@ -232,8 +243,8 @@ class RaftGroup:
     def answers(self, replica: int) -> bool:
         """Leader: whether the member has responded within the last election timeout, and its node stores the entries that it gets."""
         context = self._context
-        since_ms = max(0, context.clock.now_ms() - context.timing.election_timeout_min)
-        return self.answered_ms(replica) >= since_ms and not context.peers[node_of(replica)].stalled
+        peer = context.peers.get(node_of(replica))
+        return peer is not None and not peer.stalled and self.answered_ms(replica) >= max(0, context.clock.now_ms() - context.timeout_for(peer))
 
     def follows_leader(self) -> bool:
         return self.followed is not None and not self.closed and not self.log.quarantined
@@ -250,7 +261,7 @@ class RaftGroup:
     def replicas(self) -> list[ReplicaStatus]:
         core, context = self.core, self._context
         now, membership = context.clock.now_ms(), core.membership
-        silent_since = now - 2 * context.timing.election_timeout_min
+        silent_since = now - 2 * context.timing.election_timeout_min - context.slack_ms()
         last, dead = self.log.last_index, superseded(membership)
         found = []
         for replica in sorted(membership.voters | membership.voters_outgoing | membership.learners):
@@ -329,7 +340,8 @@ class RaftGroup:
         if not refusal:
             context = self._context
             if not repeated:
-                context.timers.arm(self.group_id, TimerKind.TRANSFER, context.clock.now_ms() + context.timing.election_timeout_min)
+                timeout = context.timing.election_timeout_min + context.slack_ms()
+                context.timers.arm(self.group_id, TimerKind.TRANSFER, context.clock.now_ms() + timeout)
             self.touch()
         return refusal
 

@@ -14,11 +14,14 @@ from typing import NamedTuple
 
 from raft.api import Lane
 from raft.core.message import Message
+from raft.slack import DELAYS_PER_RESPONSE, Slack
 from raft.wire import LeaderNews
 from wal.entry import GroupId
 
 NEVER = -1
 BEATS_REMEMBERED = 256
+BEATS_PER_DELAY = 3
+"""A congested peer gets about this many heartbeats in the time that it needs to respond to one."""
 FEW_PEERS = 2
 """With more, only those that follow one of our groups get every heartbeat."""
 
@@ -43,6 +46,11 @@ class Timing(NamedTuple):
     def congested_after(self) -> int:
         """Delay of a heartbeat's response from which a node sends less to that peer (docs/adr/0062)."""
         return self.election_timeout_min // 5
+
+    @property
+    def late_after(self) -> int:
+        """Delay of a tick from which this node counts as overloaded."""
+        return self.election_timeout_min // 20
 
     @property
     def rare_beat_delay(self) -> int:
@@ -84,15 +92,19 @@ class Peer:
         "heard_ms",
         "incarnation",
         "into",
+        "lease_extra_ms",
         "news",
         "node",
         "orphans",
         "out",
+        "promise_ms",
+        "promised_until_ms",
         "reading_bytes",
         "refused",
         "requests",
         "responded_ms",
         "silent",
+        "slack",
         "stalled",
         "suspected",
         "waiting_bytes",
@@ -113,6 +125,9 @@ class Peer:
         self.beats: deque[tuple[int, int]] = deque(maxlen=BEATS_REMEMBERED)
         self.beat_to_answer = 0
         self.acked_ms = NEVER
+        self.lease_extra_ms = 0  # what the peer has promised with that response (`raft.promises`)
+        self.promise_ms = 0  # what we promise with the response to `beat_to_answer`
+        self.promised_until_ms = NEVER  # end of all our promises to the peer
         self.responded_ms = NEVER  # the same over all sessions; for reports and timers, never for a lease
         self.fastest_ms = NEVER  # shortest round trip of a heartbeat in this session
         self.congested = False  # see `check_congestion`
@@ -131,11 +146,20 @@ class Peer:
         self._storing_ms = 0  # when a check last found progress, or nothing to store
         self.carried = False  # responses to the peer's appends were sent on our data session
         self.silent = True  # no response to our heartbeats within the election timeout
+        self.slack = Slack(DELAYS_PER_RESPONSE)  # grows while its responses to heartbeats are late
         self.suspected = False  # connected, but no heartbeat for a while
 
     def needs_every_beat(self) -> bool:
         """Whether the peer follows one of our groups, has to hear something, or has not responded lately."""
         return bool(self.agreed or self.news or self.requests[Lane.CONTROL]) or self.silent or self.acked_ms == NEVER
+
+    def delay_ms(self, now_ms: int) -> int:
+        """How much longer than the network needs the oldest heartbeat has waited for its response."""
+        return now_ms - self.beats[0][1] - max(self.fastest_ms, 0) if self.beats else 0
+
+    def has_room_for_beat(self, now_ms: int) -> bool:
+        """An event loop moves at most one message of a session per turn. If heartbeats were sent faster, their queue would grow without end."""
+        return BEATS_PER_DELAY * (now_ms - self.beat_ms) >= self.delay_ms(now_ms)
 
     def next_beat(self, now_ms: int) -> int:
         """Return the number of a new heartbeat."""
@@ -144,26 +168,27 @@ class Peer:
         self.beats.append((self.beat, now_ms))
         return self.beat
 
-    def beat_answered(self, number: int, now_ms: int) -> None:
+    def beat_answered(self, number: int, now_ms: int, promise_ms: int = 0) -> None:
         """The peer has responded to heartbeat `number`: record when it was sent. Numbers of earlier sessions are ignored."""
         beats = self.beats
         while beats and beats[0][0] <= number:
             found, sent_ms = beats.popleft()
             if found == number and sent_ms > self.acked_ms:
                 self.acked_ms = self.responded_ms = sent_ms
+                self.lease_extra_ms = promise_ms
                 if self.fastest_ms == NEVER or now_ms - sent_ms < self.fastest_ms:
                     self.fastest_ms = now_ms - sent_ms
 
     def check_congestion(self, now_ms: int, timing: Timing) -> None:
         """The peer is congested while a heartbeat has waited for much longer than the network needs: one of the two nodes has more messages than
         it can handle. They wait in buffers that neither node sees. If more were sent, heartbeats would be late and all leaders would step down."""
-        self.congested = bool(self.beats) and now_ms - self.beats[0][1] > max(self.fastest_ms, 0) + timing.congested_after
+        self.congested = self.delay_ms(now_ms) > timing.congested_after
 
-    def check_stall(self, now_ms: int, timing: Timing) -> None:
+    def check_stall(self, now_ms: int, timeout_ms: int) -> None:
         """The peer is stalled if it has not stored any of our entries for an election timeout. Its disk may hang while it responds to heartbeats."""
         if self.out[Lane.DATA] and (self.data_acked == self.data_sent or self.data_acked != self._checked_data):
             self._checked_data, self._storing_ms = self.data_acked, now_ms
-        self.stalled = now_ms - self._storing_ms >= timing.election_timeout_min
+        self.stalled = now_ms - self._storing_ms >= timeout_ms
 
     def outgoing_reset(self, lane: Lane) -> None:
         """Reset the state of our own session of `lane`."""

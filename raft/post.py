@@ -140,7 +140,8 @@ class Post:
                 peer.answers[lane] = messages
                 return False
             messages = messages[MESSAGES_MAX:]
-        if not self.network.send_answer(peer.node, lane, encode_batch(self.identity, Batch(messages, number))):
+        promise_ms = peer.promise_ms if number and lane == CONTROL else 0
+        if not self.network.send_answer(peer.node, lane, encode_batch(self.identity, Batch(messages, number, None, promise_ms))):
             peer.answers[lane] = messages
             return False
         return True

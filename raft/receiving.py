@@ -93,7 +93,7 @@ class Receiving:
                 if group is not None and message.receiver == group.core.replica:
                     self._step_answer(group, peer, message)
             if lane == Lane.CONTROL and batch.beat:
-                self._elections.answered(peer, batch.beat)
+                self._elections.answered(peer, batch.beat, batch.echo)
                 for group_id in list(context.confirming):
                     group = self._groups.get(group_id)
                     if group is not None:
@@ -136,7 +136,7 @@ class Receiving:
                 elections.leader_resigned(group, message.term)
             if message.term > core.term:
                 core.step(message, elections.leader_alive(group))
-        elif kind in (PRE_VOTE, VOTE) and not message.transfer and self._context.clock.now_ms() < group.votes_from_ms:
+        elif kind in (PRE_VOTE, VOTE) and not message.transfer and elections.withholds_vote(group):
             return  # the candidate asks again
         else:
             if message.term < core.term:

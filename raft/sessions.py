@@ -67,6 +67,7 @@ class Sessions:
             peer.incoming_reset(lane)
             if lane == Lane.CONTROL:
                 self._elections.release_followers(peer)
+                self._context.promises.reconnected(node)
                 peer.heard_ms = self._context.clock.now_ms()
                 peer.suspected = False  # it announces its groups again
             if peer.out[Lane.CONTROL]:

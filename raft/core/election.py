@@ -103,7 +103,7 @@ def start_vote(core: CoreState, transfer: bool) -> None:
     core.role = CANDIDATE
     core.leader = 0
     core.votes = {}
-    core.save_hard_state(core.term + 1, core.replica)
+    core.save_hard_state(max(core.term + 1, core.term_min), core.replica)
     core.messages_after_flush.extend(requests(core, VOTE, core.term, transfer))
 
 

@@ -64,6 +64,7 @@ class CoreState:
     leader: replica id of the leader of `term`, 0 while none is known. Invariant: one leader per term.
     commit_index: last entry known to be committed. Invariant: first_index - 1 ≤ commit_index ≤ last_index; it never falls.
     proven_index: follower: last index proven to match the log of this term's leader. Use: limit for the commit index in a HEARTBEAT.
+    term_min: the lowest term for which this replica campaigns. The driver sets it; terms may have gaps.
     term_start_index: leader: index of its no-op. Invariant: all entries from there on are of `term`.
     configuration_index: entry of the current configuration. Use: a change is running while this is above commit_index.
     hard_state_mark, durable_mark: number of staged and of durable changes of term, vote or snapshot.
@@ -93,6 +94,7 @@ class CoreState:
         "role",
         "snapshots",
         "term",
+        "term_min",
         "term_start_index",
         "transferee",
         "vote",
@@ -106,6 +108,7 @@ class CoreState:
         self.limits = limits
         self.role = FOLLOWER
         self.term, self.vote = log.hard_state
+        self.term_min = 0
         self.leader = 0
         self.commit_index = max(log.committed_index, applied_index, log.first_index - 1)
         self.proven_index = 0

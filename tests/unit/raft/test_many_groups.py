@@ -148,12 +148,12 @@ class TestCongestion:
         stage.advance(120)
         assert [bool(batch.beat) for batch in stage.batches(3) if batch.messages] == [True]
 
-    def test_a_peer_stays_silent_while_its_responses_are_too_late_for_a_lease(self, stage: Stage) -> None:
+    def test_a_peer_stays_silent_while_its_responses_are_later_than_the_extended_timeout(self, stage: Stage) -> None:
         """Otherwise each response started a look at all groups."""
         stage.answer_beats(200, 2, 3)
         peer = stage.driver.peers[3]
         late = peer.beat + 1
-        stage.answer_beats(1_400, 2)
+        stage.answer_beats(2_400, 2)
         stage.respond(3, beat=late)
         assert peer.silent
         stage.respond(3, beat=peer.beat)
