@@ -33,6 +33,7 @@ REMEMBERED_ANSWERS_MAX_BYTES = 8 << 20
 queues. All nodes must have the same limits, because the results are part of the image."""
 
 ENDED_TASKS_KEPT = 20
+RETIRED_NAMES_KEPT = 1_000
 
 _FIELDS = tuple(field.name for field in fields(MetadataImage) if field.name != "version")
 
@@ -69,9 +70,8 @@ def task_record(task: TaskImage) -> r.TaskStarted:
 
 
 def topic_image(record: r.TopicCreated) -> TopicImage:
-    return TopicImage(
-        record.name, record.topic_id, partition_images(record.topic_id, 0, record.partitions), dict(record.configs), record.name in INTERNAL_TOPICS
-    )
+    partitions = partition_images(record.topic_id, 0, record.partitions)
+    return TopicImage(record.name, record.topic_id, partitions, dict(record.configs), record.name in INTERNAL_TOPICS, first_epoch=record.first_epoch)
 
 
 class ImageBuilder:
@@ -182,7 +182,17 @@ class ImageBuilder:
     def _topic_restored(self, record: r.TopicRestored) -> None:
         check(record.topic_id in self._state["trash"], f"record of __meta for a topic that does not exist: {record}")
         check(record.name not in self._state["topics"], f"topic {record.name} restored beside another one")
-        self._put_topic(self._writable("trash").pop(record.topic_id).topic)
+        topic = self._writable("trash").pop(record.topic_id).topic
+        self._put_topic(replace(topic, first_epoch=max(topic.first_epoch, record.first_epoch)))
+
+    def _epochs_retired(self, record: r.EpochsRetired) -> None:
+        retired: dict[str, r.EpochsRetired] = self._writable("retired_epochs")
+        retired.pop(record.name, None)
+        retired[record.name] = record
+        while len(retired) > RETIRED_NAMES_KEPT:
+            oldest = retired.pop(next(iter(retired)))
+            others = retired.pop(r.OTHER_NAMES, oldest)
+            retired[r.OTHER_NAMES] = r.EpochsRetired(r.OTHER_NAMES, b"", max(oldest.next_epoch, others.next_epoch))
 
     def _deletion_confirmed(self, record: r.DeletionConfirmed) -> None:
         deletion = self._state["deleting"].get(record.topic_id)
@@ -372,6 +382,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.TopicDeleted: ImageBuilder._topic_deleted,
     r.TopicTrashed: ImageBuilder._topic_trashed,
     r.TopicRestored: ImageBuilder._topic_restored,
+    r.EpochsRetired: ImageBuilder._epochs_retired,
     r.DeletionConfirmed: ImageBuilder._deletion_confirmed,
     r.ConfigChanged: ImageBuilder._config_changed,
     r.ProducerIdBlock: ImageBuilder._producer_id_block,
@@ -396,7 +407,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
 
 def _topic_records(topic: TopicImage) -> Iterator[r.Record]:
     specs = tuple(r.PartitionSpec(p.replicas, () if p.first_voters == p.replicas else p.first_voters) for p in topic.partitions)
-    yield r.TopicCreated(topic.name, topic.topic_id, specs, dict(topic.configs))
+    yield r.TopicCreated(topic.name, topic.topic_id, specs, dict(topic.configs), topic.first_epoch)
     if topic.origin is not None:
         yield r.OriginChanged(topic.topic_id, topic.origin)
     for p in topic.partitions:
@@ -419,6 +430,7 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
         yield r.TopicTrashed(trashed.topic.topic_id, trashed.topic.name, trashed.deleted_ms)
     for topic in image.topics.values():
         yield from _topic_records(topic)
+    yield from image.retired_epochs.values()
     if image.lost:
         yield r.PartitionsLost(tuple(sorted(image.lost)))
     for (group, node_id), replica in image.removals.items():

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from broker.metadata.mirrors import Mirror, TopicOrigin
-from broker.metadata.records import AdvertisedListener, PartitionMove
+from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove
 from broker.security.acls import Acls
 from broker.security.credentials import Credential
 from broker.security.delegation import DelegationToken
@@ -72,6 +72,7 @@ class TopicImage:
     configs: Mapping[str, str] = field(default_factory=dict)
     internal: bool = False
     origin: TopicOrigin | None = None  # of a mirror's copy
+    first_epoch: int = 0  # the lowest leader epoch of its partitions
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +128,7 @@ class MetadataImage:
     next_producer_id: int = 0
     deleting: Mapping[bytes, DeletionImage] = field(default_factory=dict)  # by topic id
     trash: Mapping[bytes, TrashedTopic] = field(default_factory=dict)  # by topic id, oldest first
+    retired_epochs: Mapping[str, EpochsRetired] = field(default_factory=dict, repr=False)  # by the name of a deleted topic, oldest first
     generations: Mapping[int, int] = field(default_factory=dict)  # highest generation of each broker id, kept after removal
     replica_generations: Mapping[tuple[GroupId, int], int] = field(default_factory=dict)  # (group, broker id): replaces the broker's own if higher
     answers: Mapping[bytes, bytes] = field(default_factory=dict)  # request id -> encoded result of recent operations, oldest first

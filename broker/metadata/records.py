@@ -71,10 +71,13 @@ class PartitionSpec(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
 
 
 class TopicCreated(RecordBase, frozen=True, omit_defaults=True):
+    """`first_epoch`, also of TopicRestored: the lowest leader epoch of its partitions from now on."""
+
     name: str
     topic_id: bytes
     partitions: tuple[PartitionSpec, ...]
     configs: dict[str, str] = {}
+    first_epoch: int = 0
 
 
 class PartitionsAdded(RecordBase, frozen=True, omit_defaults=True):
@@ -105,6 +108,18 @@ class TopicTrashed(RecordBase, frozen=True, omit_defaults=True):
 class TopicRestored(RecordBase, frozen=True, omit_defaults=True):
     topic_id: bytes
     name: str
+    first_epoch: int = 0
+
+
+OTHER_NAMES = ""
+
+
+class EpochsRetired(RecordBase, frozen=True, omit_defaults=True):
+    """A deleted topic may have had all leader epochs below `next_epoch`. The name OTHER_NAMES stands for all that the image has forgotten."""
+
+    name: str
+    topic_id: bytes
+    next_epoch: int
 
 
 class DeletionConfirmed(RecordBase, frozen=True, omit_defaults=True):
@@ -280,6 +295,7 @@ Record = (
     | TopicDeleted
     | TopicTrashed
     | TopicRestored
+    | EpochsRetired
     | DeletionConfirmed
     | ConfigChanged
     | ProducerIdBlock

@@ -223,6 +223,8 @@ class Replicas:
                         self._soon(self._create_some)
                         return
                     left -= self._create(topic.name, config, image, lost)
+                    if topic.first_epoch and image.group_id in self.groups:
+                        self.driver.elections.require_term(self.groups[image.group_id], topic.first_epoch)
             del self._incomplete[topic_id]
         self.store.replaced_lost()
 
@@ -277,7 +279,7 @@ class Replicas:
         else:  # recovery found only journal frames, without the topic's name
             self.store.delete_group(group_id)
             group_log = self.store.create_group(group_id, topic.name, payload)
-        self._open(group_log, self._config_of(topic), replica)
+        self.driver.elections.require_term(self._open(group_log, self._config_of(topic), replica), topic.first_epoch)
         self.driver.schedule_turn()
 
     def configure_all(self, metadata: MetadataImage) -> None:

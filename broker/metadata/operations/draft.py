@@ -19,6 +19,7 @@ from broker.metadata.planning.assignment import BrokerLoad, check_replication_fa
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
 from broker.security.acls import Acl
+from wal.entry import GroupId
 
 SETTINGS_BYTES_FREE = 4096
 """Each topic and broker may always have settings of this size."""
@@ -83,6 +84,7 @@ class ControllerPolicy:
     broker_settings: Callable[[], Mapping[str, object]] = dict
     keep_deleted_ms: Callable[[], int] = lambda: 0
     wall_time_ms: Callable[[], int] = lambda: 0
+    leader_epoch: Callable[[GroupId], int] = lambda group: 0  # the highest one that this node knows
     has_issuer: bool = False  # users with bearer tokens can log in, whom the cluster does not store
 
 

@@ -14,6 +14,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult, OperationResult
+from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.trash import delete_data, trash
 from broker.metadata.planning.assignment import check_manual_assignments, check_manual_replicas
@@ -107,7 +108,7 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
         configs = draft.policy.validate_topic_configs(spec.configs)
         draft.check_settings(configs, {})
         replicas = self._replicas(spec, draft)
-        return r.TopicCreated(spec.name, spec.topic_id, partition_specs(image, replicas), configs)
+        return r.TopicCreated(spec.name, spec.topic_id, partition_specs(image, replicas), configs, first_epoch(image, spec.name, spec.topic_id))
 
     def _replicas(self, spec: NewTopic, draft: Draft) -> list[tuple[int, ...]]:
         if spec.assignments:
@@ -170,6 +171,7 @@ class DeleteTopics(OperationBase, frozen=True, omit_defaults=True):
             topic = key.find(draft.image)
         except KafkaError as error:
             return ItemResult.of(error, key.name, key.topic_id)
+        retire_epochs(draft, topic)
         if not trash(draft, topic):
             delete_data(draft, topic)
         draft.release(partition.replicas for partition in topic.partitions)

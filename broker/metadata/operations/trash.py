@@ -10,6 +10,7 @@ from broker.metadata import records as r
 from broker.metadata.image import TopicImage
 from broker.metadata.levels import TRASH
 from broker.metadata.operations.draft import Draft, OperationResult
+from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.topic_names import check_topic_collision
 
@@ -61,9 +62,11 @@ class RestoreTopic(OperationBase, frozen=True, omit_defaults=True):
         if present is None:
             check_topic_collision(topic.name, image.topics, draft.by_folded_name)
         draft.check_room(sum(len(partition.replicas) for partition in topic.partitions))
-        if present is not None and not trash(draft, present, topic.topic_id):
-            delete_data(draft, present)
-        draft.add(r.TopicRestored(topic.topic_id, topic.name))
+        if present is not None:
+            retire_epochs(draft, present)
+            if not trash(draft, present, topic.topic_id):
+                delete_data(draft, present)
+        draft.add(r.TopicRestored(topic.topic_id, topic.name, first_epoch(draft.image, topic.name, topic.topic_id)))
         draft.reset_load()
         return OperationResult()
 

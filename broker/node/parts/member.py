@@ -11,6 +11,7 @@ from broker.io.links import Links
 from broker.io.steps import Steps
 from broker.metadata.image import MetadataImage
 from broker.metadata.joining.identity import Identity
+from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.replication.group import MetaGroup, SnapshotLimits
 from broker.metadata.replication.membership import MetaMembers
@@ -60,6 +61,7 @@ from raft.core.core import CoreLimits, Role
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.peer import Timing
+from raft.promises import PromiseFile
 from raft.wire import NodeIdentity
 from wal.entry import META_GROUP, GroupId
 from wal.snapshot import SnapshotStore
@@ -296,7 +298,11 @@ class Member:
 
 
 def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) -> ControllerPolicy:
+    def leader_epoch(group: GroupId) -> int:
+        return max(base.leaders.leader_of(group)[1], driver.groups[group].term if group in driver.groups else 0)
+
     return ControllerPolicy(
+        leader_epoch=leader_epoch,
         default_partitions=int_setting(base.settings, "num.partitions"),
         default_replication_factor=int_setting(base.settings, "default.replication.factor"),
         available=lambda: alive_nodes(driver),
@@ -333,4 +339,6 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
         timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
     )
     settings = settings._replace(waited_ms=base.clock.now_ms() - base.started_ms, max_catch_up_bytes=base.memory.part(settings.max_catch_up_bytes))
-    return Driver(own, base.store, world, settings, events)
+    driver = Driver(own, base.store, world, settings, events)
+    driver.context.promises.open(PromiseFile(base.files, base.directory), base.started_ms, lambda: is_finalized(base.image(), RELEASE_0_3))
+    return driver

@@ -19,18 +19,39 @@ if TYPE_CHECKING:
 
 
 class ProcessClock(SimClock):
-    """The clock of a process with an event loop, which is the running loop of all its callbacks. `ran` is called after each callback."""
+    """The clock of a process with an event loop, which is the running loop of all its callbacks. `ran` is called after each callback.
+
+    `turn_us` above 0 is a slow CPU: callbacks wait for the next turn of the loop, which takes about this time, and longer with more callbacks.
+    """
 
     def __init__(self, scheduler: Scheduler, origin_ms: int, ran: Callable[[], None]) -> None:
         super().__init__(scheduler, origin_ms)
         self.loop = SimLoop(scheduler, self)
         self._ran = ran
+        self.turn_us = 0
+        self._next_turn: list[Callable[[], object]] = []
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         if self.alive:
             super().call_soon(callback)
 
     def run(self, callback: Callable[[], object]) -> None:
+        if (self.turn_us or self._next_turn) and asyncio._get_running_loop() is not self.loop:
+            if not self._next_turn:
+                self._scheduler.at(self._scheduler.random.randrange(self.turn_us // 2, self.turn_us), self._work)
+            self._next_turn.append(callback)
+        else:
+            self._run_now(callback)
+
+    def _work(self) -> None:
+        self._scheduler.at(len(self._next_turn) * self.turn_us // 100, self._end_turn)
+
+    def _end_turn(self) -> None:
+        callbacks, self._next_turn = self._next_turn, []
+        for callback in callbacks:
+            self._run_now(callback)
+
+    def _run_now(self, callback: Callable[[], object]) -> None:
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self.loop)
         try:

@@ -31,6 +31,16 @@ REQUEST_TIMEOUT_MS = 10_000
 class NodeNetwork(SimNetwork):
     """Sessions between nodes that get each other's addresses from the metadata."""
 
+    def _send(self, session: Any, side: int, data: bytes) -> None:
+        """Like gRPC, a slow event loop needs two turns for each message of a session."""
+        if turn_us := max(end.clock.turn_us for end in session.ends):
+            far = session.ends[1 - side]
+            far.last_us = max(far.last_us, self.scheduler.now_us) + 2 * turn_us
+            super()._send(session, side, data)
+            session.ends[side].busy_until_us = far.last_us - 2 * turn_us
+        else:
+            super()._send(session, side, data)
+
     def wants(self, dialler: Any, peer: int) -> bool:
         return peer in dialler.transport.peers
 

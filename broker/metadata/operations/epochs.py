@@ -1,0 +1,29 @@
+"""Leader epochs of topics that take the name of a deleted one (docs/adr/0090). Pure.
+
+Some clients remember epochs by the topic's name, and ignore leaders with a lower one. So the epochs of a name never fall.
+"""
+
+from __future__ import annotations
+
+from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.metadata.operations.draft import Draft
+from broker.metadata.records import OTHER_NAMES, EpochsRetired
+
+UNSEEN_ELECTIONS = 10
+"""Clients may know of elections that the controller has not heard of yet."""
+FIRST_EPOCH_MAX = 1 << 30
+"""Kafka's epochs have 31 bits. A name that has come so far begins again."""
+
+
+def retire_epochs(draft: Draft, topic: TopicImage) -> None:
+    """Remember the epochs of a topic that is being deleted."""
+    if is_finalized(draft.image, RELEASE_0_3):
+        highest = max(topic.first_epoch, *(draft.policy.leader_epoch(partition.group_id) for partition in topic.partitions))
+        draft.add(EpochsRetired(topic.name, topic.topic_id, (highest + UNSEEN_ELECTIONS) % FIRST_EPOCH_MAX))
+
+
+def first_epoch(image: MetadataImage, name: str, topic_id: bytes) -> int:
+    """The lowest epoch for a topic that is created or restored; 0 if no other topic has had the name since."""
+    retired = image.retired_epochs.get(name) or image.retired_epochs.get(OTHER_NAMES)
+    return 0 if retired is None or retired.topic_id == topic_id else retired.next_epoch
