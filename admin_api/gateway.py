@@ -73,7 +73,7 @@ class Gateway:
                     with connection:
                         await self.pass_on(service, connection, details)
                 except OSError as error:
-                    log.warning("a connection to the %s cannot be served: %r", service, error)
+                    log.error("a connection to the %s cannot be served: %r", service, error)
                     await asyncio.sleep(1)
 
     async def stop(self) -> None:
@@ -118,7 +118,7 @@ class Gateway:
         except ConnectionError:
             data, descriptors = b"", []
         if not data:
-            log.warning("the gateway process has ended; it starts again with the next request")
+            log.error("the gateway process has ended; it starts again with the next request")
             self._close_channel()
         elif descriptors:
             end, wanted = socket.socket(fileno=descriptors[0]), json.loads(data)

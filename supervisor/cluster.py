@@ -9,9 +9,11 @@ from admin_api.local import CONNECTION, TIMEOUT, Answer
 from supervisor.worker import Worker
 
 POLL_S = 0.5
-_OF_MIRRORS = frozenset({"mirror_lagging", "mirror_failing", "mirror_stopped"})
-HARMLESS = _OF_MIRRORS | {"memory_short", "disk_nearly_full", "disk_slow", "loop_stalled", "clock_skew", "learner", "certificate_expiring"}
-"""Problems in /health with which the cluster can still do without a worker."""
+_OF_NODES = {"joining", "catching_up", "stopping", "failed", "node_unreachable", "node_replaced", "replacement_waits", "replacement_impossible"}
+_OF_DISKS = {"disk_full", "disk_failed", "disk_limping", "quarantined", "damaged_segment"}
+_OF_GROUPS = {"no_leader", "quorum_at_risk", "replica_lagging", "lost_partitions", "leaderless_partitions", "under_replicated_partitions"}
+OBSTACLES = frozenset(_OF_NODES | _OF_DISKS | _OF_GROUPS)
+"""Problems in /health with which the cluster cannot do without a worker. A restart may be the remedy for the others."""
 TEMPORARY = frozenset({TIMEOUT, CONNECTION, "no_leader", "task_running", "plan_outdated"})
 
 
@@ -48,7 +50,7 @@ class Cluster:
                 found = (await worker.channel.ask("/health")).json()
                 if "error" in found:
                     return f"{worker.name}: {found['message']}"
-                if reasons := [problem["reason"] for problem in found.get("problems", ()) if problem["code"] not in HARMLESS]:
+                if reasons := [problem["reason"] for problem in found.get("problems", ()) if problem["code"] in OBSTACLES]:
                     return "; ".join(reasons)
             return ""
 

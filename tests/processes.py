@@ -118,7 +118,7 @@ class NodeProcess:
         def ready() -> bool:
             if not self.running:
                 raise EndedError(f"node {self.node} ended with {self.process.returncode if self.process else None}")
-            return self.get("/health/ready")[0] == 200
+            return self.get("/health/ready?exclude=listener_closed")[0] == 200
 
         try:
             wait_until(f"node {self.node} to be ready", ready, seconds)

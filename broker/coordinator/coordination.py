@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import chain
 from uuid import uuid4
 
@@ -20,9 +21,11 @@ from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.metadata.image import MetadataImage
 from broker.partition.observer import Observer
 from raft.api import Clock
+from wal.troubles import Trouble, Troubles
 
 MEMBERS_BYTES_MAX = 64 * 1024 * 1024
 """Memory for the members of all groups that a node coordinates. Clients choose their number, their subscriptions and their timeouts."""
+NO_ROOM = Trouble("members_refused", "stop unused consumers, or add nodes", after_ms=10_000)
 KINDS: Kinds = {ConsumerGroup: CLASSIC_REQUESTS, ShareGroup: None, StreamsGroup: None}
 
 _Observe = Callable[[int], Observer]
@@ -45,11 +48,13 @@ class Coordination:
         clock: Clock,
         wall_time_ms: WallTime,
         new_id: Callable[[], str] = _new_member_id,
+        troubles: Troubles | None = None,
     ) -> None:
         config = GroupConfig.parse(settings)
         self._observers: dict[str, _Observe] = {}
         self.internal_topics = internal_topics
-        memory = SizeLimit(MEMBERS_BYTES_MAX, lambda: sum(machine.members_bytes() for machine in self.groups.leading()), clock)
+        refused = partial((troubles or Troubles()).report, NO_ROOM, "consumers cannot join: the members of this node's groups take too much memory")
+        memory = SizeLimit(MEMBERS_BYTES_MAX, lambda: sum(machine.members_bytes() for machine in self.groups.leading()), clock, refused)
         self.groups: Coordinators[GroupsMachine] = Coordinators(
             GROUPS_TOPIC,
             lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS),

@@ -39,7 +39,8 @@ class AuditLog:
         self._lines: list[str] = []
         self._queued_bytes = self._dropped = 0
         self._repeats: dict[tuple[tuple[str, str], ...], int] = {}
-        self._stopping = self._failing = False
+        self._stopping = False
+        self.failure = ""  # why the last write has failed
         self._append("")
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
         self._thread.start()
@@ -98,13 +99,13 @@ class AuditLog:
         try:
             self._append(text)
         except OSError as error:
-            if not self._failing:
+            if not self.failure:
                 log.error("the audit log %s cannot be written: %s; its events are only counted until it can", self._config.file, error.strerror)
-            self._failing = True
+            self.failure = error.strerror or str(error)
             with self._changed:
                 self._dropped += events
         else:
-            self._failing = False
+            self.failure = ""
 
     def _append(self, text: str) -> None:
         """Opens the file each time, so that other programs may move it away."""
@@ -139,6 +140,10 @@ def start(config: AuditConfig, node_id: int) -> None:
 def stop() -> None:
     while _open:
         _open.pop().stop()
+
+
+def failure() -> str:
+    return next((one.failure for one in _open if one.failure), "")
 
 
 def is_on() -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from broker.config import Issuer
 from broker.io.clock import wall_time_ms
 from broker.security.mechanism import Identity, LoginUnavailableError
+from wal.troubles import Trouble, Troubles
 
 if TYPE_CHECKING:
     from broker.security.bearer import SigningKey
@@ -22,12 +23,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("chronik_server")
 
 WAIT_S = 10
+NO_KEYS = Trouble("issuer_failing", "check the issuer and its URL; the log has the reason", expires_ms=300_000)
+"""It expires, because only a login makes the node try again."""
 
 
 class BearerVerifier:
     """`_problem`: why the last load failed, or "". Times are those of the event loop."""
 
-    def __init__(self, issuer: Issuer) -> None:
+    def __init__(self, issuer: Issuer, troubles: Troubles | None = None) -> None:
+        self._troubles = troubles or Troubles()
         self._issuer = issuer
         self._keys: list[SigningKey] | None = None
         self._loading: asyncio.Task[None] | None = None
@@ -77,11 +81,16 @@ class BearerVerifier:
             threading.Thread(target=_read_keys, args=(issuer, result), name="issuer-keys", daemon=True).start()
             keys = await asyncio.wrap_future(result)
         except (OSError, ValueError) as error:
+            effect = "the last keys stay in use" if self._keys else "nobody can log in with a token"
+            self._troubles.report(NO_KEYS, f"the keys of token issuer {issuer.name} cannot be loaded, so {effect}", issuer.jwks_url)
             if str(error) != self._problem:
-                effect = "nobody can log in with a token" if self._keys is None else "the last keys stay in use"
                 log.warning("cannot load the keys of token issuer %s, so %s: %s", issuer.name, effect, error)
             self._problem = str(error)
         else:
+            if keys:
+                self._troubles.clear(NO_KEYS, issuer.jwks_url)
+            else:
+                self._troubles.report(NO_KEYS, f"token issuer {issuer.name} has no usable keys, so nobody can log in with a token", issuer.jwks_url)
             if keys != self._keys:
                 self._pause_ms = issuer.backoff_ms
             if keys != self._keys or self._problem:

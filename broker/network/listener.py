@@ -24,6 +24,7 @@ from broker.network.turns import Turns
 from raft.address import AddressError, canonical_host, host_of, is_wildcard, join_address
 from raft.api import Clock
 from wal.entry import Buffer
+from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_server")
 
@@ -38,6 +39,7 @@ REST_FACTOR = 3
 """Administrative requests get a quarter of the time."""
 CROWDED_IDLE_MS = 30_000
 """Idle limit of a connection while more than half of the allowed connections are open."""
+FULL = Trouble("connections_refused", "raise that limit, or find the clients that leave connections open", after_ms=10_000)
 
 
 class ListenError(AddressError):
@@ -192,8 +194,10 @@ class KafkaListener:
         elif descriptor >= self.limits.descriptors:
             reason = f"{descriptor} file descriptors are open, the rest is reserved for the log and for other nodes; raise the limit (ulimit -n)"
         else:
-            reason = self.admit(connection, host, self._by_host[host])
+            reason = ""
         if reason:
+            self.stats.troubles.report(FULL, f"new connections are refused: {reason}")
+        if reason := reason or self.admit(connection, host, self._by_host[host]):
             self._refused(f"connection from {connection.peer} refused: {reason}")
             return False
         self._connections.add(connection)

@@ -42,6 +42,15 @@ def _load(context: ssl.SSLContext, config: TlsConfig) -> None:
     context.load_cert_chain(config.cert_file, config.key_file or None, password=lambda: b"")  # without it, Python would ask on the terminal
 
 
+def why_unusable(config: TlsConfig) -> str:
+    """Why a port would not take the certificate and key that are in the files now; "" if it would."""
+    try:
+        _load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config)
+    except (OSError, ValueError) as error:
+        return str(_explain(config, error))
+    return ""
+
+
 def _explain(config: TlsConfig, error: Exception) -> TlsError:
     files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
     if config.stores is not None:
@@ -147,6 +156,9 @@ class Handshakes:
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 hello = await _first_message(connection)
+                if hello is None:
+                    connection.close()
+                    return
                 name = server_name(hello)
                 async with self._next:
                     await asyncio.sleep(PACE_S)
@@ -170,8 +182,11 @@ def _named(create: Callable[[], Connection], name: str) -> Connection:
     return connection
 
 
-async def _first_message(connection: socket.socket) -> bytes:
-    """Return the client's first message when it has arrived as a whole, and leave it in the socket. Raises OSError."""
+async def _first_message(connection: socket.socket) -> bytes | None:
+    """Return the client's first message when it has arrived as a whole, and leave it in the socket. Raises OSError.
+
+    None: the client has left without a byte, as the TCP probes of load balancers do.
+    """
     loop = asyncio.get_running_loop()
     while True:
         ready = asyncio.Event()
@@ -180,8 +195,13 @@ async def _first_message(connection: socket.socket) -> bytes:
             await ready.wait()
         finally:
             loop.remove_reader(connection)
-        data = connection.recv(_RECORD_BYTES_MAX, socket.MSG_PEEK)
-        if not data or data[0] != _HANDSHAKE:
+        try:
+            data = connection.recv(_RECORD_BYTES_MAX, socket.MSG_PEEK)
+        except ConnectionResetError:
+            return None
+        if not data:
+            return None
+        if data[0] != _HANDSHAKE:
             return b""  # OpenSSL explains it
         if len(data) >= 9:
             record, message = int.from_bytes(data[3:5], "big"), int.from_bytes(data[6:9], "big")

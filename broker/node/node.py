@@ -32,6 +32,7 @@ from broker.node.administration.task_runner import TaskRunner
 from broker.node.administration.tunnels import Tunnels
 from broker.node.apis import register_all
 from broker.node.broker import ServingBroker
+from broker.node.health.error_watch import ErrorWatch
 from broker.node.health.exposure import PortWarnings
 from broker.node.health.health import Health
 from broker.node.health.history import History, Levels
@@ -302,7 +303,8 @@ async def run_node(
     node = Node(config, this_machine(asyncio.get_running_loop()), on_listen)
     if on_budget is not None:
         on_budget(node.base.memory)
-    result = 0
+    result, errors = 0, ErrorWatch(node.base.troubles)
+    logging.getLogger().addHandler(errors)
     try:
         if on_created is not None:
             on_created(node)
@@ -310,6 +312,7 @@ async def run_node(
     except asyncio.CancelledError:
         pass
     finally:
+        logging.getLogger().removeHandler(errors)
         stopping = asyncio.ensure_future(node.stop())
         try:
             await asyncio.shield(stopping)

@@ -20,6 +20,7 @@ from broker.settings import int_setting
 from raft.api import Clock
 from wal.entry import GroupId
 from wal.segments.rewriting import STEP_BYTES
+from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
 
@@ -31,6 +32,8 @@ RETRY_MS = 60_000
 PATIENCE_MS = 120_000
 """When logs have needed compaction for this long without a break, it no longer slows down for clients. It could fall behind for ever."""
 PARTITIONS_PER_TURN = 500
+FAILING = Trouble("compaction_failing", "the log of that node has the reason", after_ms=RETRY_MS // 2, expires_ms=10 * RETRY_MS)
+"""Shown from the second pass on. One is interrupted whenever retention deletes its segment."""
 
 
 @dataclass(slots=True)
@@ -64,6 +67,7 @@ class Cleaning:
         "_wall_time_ms",
         "passes",
         "topics",
+        "troubles",
     )
 
     def __init__(
@@ -74,6 +78,7 @@ class Cleaning:
         removable: Mapping[GroupId, int],
         holders: Callable[[GroupId], frozenset[int]],
         start_helper: Callable[[], Channel] | None = None,
+        troubles: Troubles | None = None,
     ) -> None:
         """`settings`: current broker settings. `removable`: offset of each partition below which tombstones may go, because no
         replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`."""
@@ -90,6 +95,7 @@ class Cleaning:
         self._behind_since_ms = -1
         self._waiting: list[GroupId] = []  # logs to compare before the next pass
         self._best: tuple[GroupId, float] | None = None  # the most urgent log so far, and its urgency
+        self.troubles = troubles or Troubles()
         self.passes = 0
         self.topics: dict[str, Compacted] = {}
 
@@ -159,6 +165,11 @@ class Cleaning:
         total.seconds += seconds
         total.removed_bytes += cleaner.removed_bytes
         total.failures += end_offset < 0 or cleaner.skipped
+        name = f"{partition.topic}-{partition.index}"
+        if end_offset < 0 or cleaner.skipped:
+            self.troubles.report(FAILING, f"the compaction of {name} {'fails' if end_offset < 0 else 'skips batches that it cannot read'}", name)
+        else:
+            self.troubles.clear(FAILING, name)
         if end_offset < 0:
             self._retry_ms[partition.group_id] = self._clock.now_ms() + RETRY_MS
             return

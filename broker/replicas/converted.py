@@ -49,7 +49,7 @@ class ConvertedTopics:
             await asyncio.to_thread(remove_converted, self._files, self._directory)
             self.pending = frozenset()
         except KafkaError as error:
-            log.warning("the retention of topics from data format 1 is not set yet, so this node deletes no records; retrying: %s", error)
+            log.error("the retention of topics from data format 1 is not set yet, so this node deletes no records; retrying: %s", error)
         finally:
             self._busy = False
 

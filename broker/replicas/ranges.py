@@ -88,4 +88,4 @@ class RangeSwitch:
         self._busy = False
         self._store.access.ranges = error is None
         if error is not None:
-            log.warning("the format file of the data directory cannot be updated, so data format 3 is not used yet; retrying: %s", error)
+            log.error("the format file of the data directory cannot be updated, so data format 3 is not used yet; retrying: %s", error)

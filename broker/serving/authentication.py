@@ -52,7 +52,7 @@ class Authentication:
         self._dispatch = dispatcher.dispatch
         self._stats = dispatcher.stats
         self._listener: KafkaListener | None = None
-        self.mechanisms = Mechanisms(broker)
+        self.mechanisms = Mechanisms(broker, dispatcher.stats.troubles)
         self._sweeping = False
         self._listeners: tuple[ListenerConfig, ...] = ()
         self._required: set[str] = set()  # names of the listeners that require a login

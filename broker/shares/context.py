@@ -12,11 +12,14 @@ from broker.metadata.image import MetadataImage
 from broker.partition.context import PartitionContext
 from broker.settings.groups import GroupSettings
 from broker.shares.settings import ShareSettings
+from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
 
 CACHED_GROUPS_MAX = 2_000
 WARN_EVERY_MS = 60_000
+BLOCKED = Trouble("queue_blocked", "see docs/guides/queues.md", after_ms=10_000, expires_ms=15_000)
+LOST = Trouble("queue_records_lost", "keep records for longer, or add consumers", expires_ms=600_000)
 
 
 class ShareContext:
@@ -25,7 +28,15 @@ class ShareContext:
     `cached`: for each queue with windows and no running read, the function that drops them. The one that has read last comes last.
     """
 
-    def __init__(self, node: PartitionContext, image: Callable[[], MetadataImage], settings: Mapping[str, object], budget: MemoryBudget) -> None:
+    def __init__(
+        self,
+        node: PartitionContext,
+        image: Callable[[], MetadataImage],
+        settings: Mapping[str, object],
+        budget: MemoryBudget,
+        troubles: Troubles | None = None,
+    ) -> None:
+        self.troubles = troubles or Troubles()
         self.node = node
         self.clock = node.clock
         self.wall_time_ms = node.wall_time_ms
@@ -48,6 +59,11 @@ class ShareContext:
         if group not in self._parsed:
             self._parsed[group] = ShareSettings.of(GroupSettings(image.group_configs.get(group), self.broker_settings))
         return self._parsed[group]
+
+    def report(self, kind: Trouble, text: str, subject: str, *arguments: object) -> None:
+        """Warn, and show it in health. `subject` is the first argument of `text`."""
+        self.troubles.report(kind, text % (subject, *arguments), subject)
+        self.warn(text, subject, *arguments)
 
     def warn(self, text: str, *arguments: object) -> None:
         """Log each kind of warning at most once a minute."""

@@ -18,7 +18,7 @@ from broker.partition.api import AppendResult, ReadResult
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.shares.calls import TIMEOUT_MS, Call, Peers, called_back
-from broker.shares.context import ShareContext
+from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.letters import LETTERS_MAX, Letters, Origin
 from broker.shares.queue import Queue
 from broker.shares.window import Window
@@ -69,7 +69,7 @@ class DeadLetters:
         try:
             await self._write(queue)
         except KafkaError as error:
-            self._context.warn("share group %r cannot write dead letters; the records wait: %s", queue.group, error)
+            self._context.report(BLOCKED, "share group %r cannot write dead letters; the records wait: %s", queue.group, error)
             self._resting.add(queue)
             self._due.pop(queue, None)
             self._context.clock.call_later(RETRY_MS, partial(self._retry, queue))

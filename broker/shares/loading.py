@@ -9,7 +9,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import Partition, ReadResult
 from broker.partition.shares import Run
 from broker.records.compression import decompress
-from broker.shares.context import ShareContext
+from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.window import BATCHES_MAX, Window
 from wal.entry import Buffer
@@ -111,7 +111,7 @@ class Loader:
     def _searched(self, window: Window, search: _Search, error: BaseException | None) -> None:
         name = f"{self._partition.topic}-{self._partition.index}"
         if error is not None:
-            self._context.warn("%s: records cannot be searched for the header %s: %r", name, HOLD_HEADER, error)
+            self._context.report(BLOCKED, "%s: records cannot be searched for the header %s: %r", name, HOLD_HEADER, error)
             self._end(ErrorCode.UNKNOWN_SERVER_ERROR)
             return
         if search.postponed:

@@ -11,7 +11,7 @@ from broker.partition.partition import Partition
 from broker.partition.shares import Progress, Run
 from broker.partition.waiters import FetchWaiters
 from broker.shares.acknowledgements import Acknowledgement, Verdict
-from broker.shares.context import ShareContext
+from broker.shares.context import BLOCKED, LOST, ShareContext
 from broker.shares.ledger import Ledger
 from broker.shares.loading import Loader
 from broker.shares.settings import ShareSettings
@@ -162,7 +162,7 @@ class Queue:
             text = (
                 "share group %r gets no new records of %s-%d: too many are delayed or wait for the dead-letter topic (docs/guides/queues.md#limits)"
             )
-            self._context.warn(text, self.group, partition.topic, partition.index)
+            self._context.report(BLOCKED, text, self.group, partition.topic, partition.index)
             return 0
         window = loader.new
         if window is None or not window.covers(ledger.end_offset):
@@ -233,7 +233,7 @@ class Queue:
             self._trimmed_offset = self.partition.log_start_offset
             if self.ledger.trim(self._trimmed_offset):
                 text = "share group %r has lost unfinished records of %s-%d: offsets below %d were deleted; check the topic's retention"
-                self._context.warn(text, self.group, self.partition.topic, self.partition.index, self._trimmed_offset)
+                self._context.report(LOST, text, self.group, self.partition.topic, self.partition.index, self._trimmed_offset)
                 self._owner.write(self.group)
 
     def _changed(self, done: Callable[[ErrorCode], None] | None = None) -> None:

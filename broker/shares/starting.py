@@ -17,7 +17,7 @@ from broker.metadata.operations.controller import sleep
 from broker.partition.partition import EARLIEST, LATEST, Partition
 from broker.settings.share_groups import reset_duration_ms
 from broker.shares.calls import Call, Peers, called_back
-from broker.shares.context import ShareContext
+from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.queues import PartitionQueues
 
 RETRY_MS = 200
@@ -49,7 +49,7 @@ class Starter:
             if partition.shares.writer is queues and group not in queues.queues:
                 await called_back(partial(queues.reset, group, offset))
         except KafkaError as error:
-            self._context.warn("share group %r cannot begin to read %s-%d yet: %s", group, partition.topic, partition.index, error)
+            self._context.report(BLOCKED, "share group %r cannot begin to read %s-%d yet: %s", group, partition.topic, partition.index, error)
             await sleep(self._context.clock, RETRY_MS)
         finally:
             self._running.remove((queues, group))

@@ -12,6 +12,7 @@ from confluent_kafka import Producer
 
 from tests.integration.support import QUIET, make_topic
 from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.wire import Wire
 
 
 @pytest.fixture(scope="module")
@@ -116,3 +117,25 @@ def test_a_node_that_joins_says_what_it_waits_for(cluster: ProcessCluster) -> No
     wait_until("the admin interface", lambda: node.get("/health")[0] == 503)
     wait_until("the reasons", lambda: "quorum not reached" in str(health(node)))
     assert node.get("/health/ready")[0] == 503
+
+
+def test_nodes_whose_disks_are_all_full_pass_the_probe_of_the_chart_and_serve_consumers(tmp_path):
+    with ProcessCluster(tmp_path, faulty_disks=True) as cluster:
+        make_topic(cluster, "orders")
+        producer = Producer({"bootstrap.servers": cluster.bootstrap, **QUIET})
+        producer.produce("orders", b"before")
+        assert producer.flush(60) == 0
+        for node in cluster.nodes.values():
+            node.faults(free_bytes=0)
+
+        def full():
+            producer.produce("orders", bytes(100_000))
+            producer.flush(0.5)
+            return all("chronik_wal_disk_full 1" in node.get("/metrics")[1] for node in cluster.nodes.values())
+
+        wait_until("all disks to be full", full)
+        producer.purge()
+        wait_until("readiness", lambda: all(node.get("/health/ready?exclude=disk_full")[0] == 200 for node in cluster.nodes.values()))
+        assert {health(node)["status"] for node in cluster.nodes.values()} == {"unhealthy"}
+        with Wire(cluster.nodes[cluster.wait_leader("orders")].kafka) as wire:
+            assert b"before" in wire.fetch("orders")[1]

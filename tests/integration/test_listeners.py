@@ -150,4 +150,7 @@ def test_a_closed_listener_is_reported_and_loopback_is_not_trusted(site):
     with pytest.raises(ConnectionRefusedError):
         brokers(site, "SSO")
     assert "always checks signature" in json.loads(site.node.get("/admin/node/info")[1])["security_warnings"][0]
+    for path in ("/health", "/health/ready"):
+        status, body = site.node.get(path)
+        assert status == 503 and "listener SSO" in body
     assert site.node.get("/admin/users")[0] in (401, 403)

@@ -107,7 +107,7 @@ def test_the_return_of_preferred_leaders(fail_once: FailOnce, monkeypatch: pytes
 def test_transaction_markers_that_are_sent_again(fail_once: FailOnce, monkeypatch: pytest.MonkeyPatch) -> None:
     routed: list[object] = []
     monkeypatch.setattr(MarkerSender, "_route", lambda _, delivery: routed.append(delivery))
-    parts: Any = SimpleNamespace(clock=ManualClock(0))
+    parts: Any = SimpleNamespace(clock=ManualClock(0), troubles=None)
     sender: Any = MarkerSender(parts, 1)
     sender._retry_later("first")
     sender._retry_later("second")

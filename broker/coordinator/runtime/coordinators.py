@@ -20,6 +20,7 @@ M = TypeVar("M", bound=Machine)
 STORED_BYTES_MAX = 512 * 1024 * 1024
 """Memory that the state of all coordinators of one kind may take on a node. Every client can add to it, and a restart does not free it. A quarter is
 reserved for known names, so that a client that uses ever more names does not stop the others."""
+NEW_NAMES_SHARE = 0.75
 
 
 class Coordinators(Generic[M]):
@@ -88,7 +89,7 @@ class Coordinators(Generic[M]):
 
     def has_room(self, new: bool) -> bool:
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""
-        return self.memory_bytes() < self.stored_bytes_max * (3 if new else 4) // 4
+        return self.memory_bytes() < (int(self.stored_bytes_max * NEW_NAMES_SHARE) if new else self.stored_bytes_max)
 
     def leading(self) -> list[M]:
         """Return the coordinators whose partitions this node leads. Each must still check whether it may respond."""

@@ -15,9 +15,10 @@ class SizeLimit:
     So nobody has to report a removal, and the sum cannot drift. Loop thread only.
     """
 
-    __slots__ = ("_clock", "_recount_ms", "_used_bytes", "count", "limit_bytes")
+    __slots__ = ("_clock", "_recount_ms", "_refused", "_used_bytes", "count", "limit_bytes")
 
-    def __init__(self, limit_bytes: int, count: Callable[[], int], clock: Clock) -> None:
+    def __init__(self, limit_bytes: int, count: Callable[[], int], clock: Clock, refused: Callable[[], None] | None = None) -> None:
+        self._refused = refused
         self.limit_bytes = limit_bytes
         self.count = count
         self._clock = clock
@@ -30,6 +31,8 @@ class SizeLimit:
             self._recount_ms = self._clock.now_ms() + RECOUNT_MS
             self._used_bytes = self.count()
         if self._used_bytes + size_bytes > self.limit_bytes:
+            if self._refused is not None:
+                self._refused()
             return False
         self._used_bytes += size_bytes
         return True

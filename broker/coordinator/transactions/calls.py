@@ -23,6 +23,7 @@ from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import NewTopic
 from raft.api import Clock
 from wal.entry import GroupId
+from wal.troubles import Troubles
 
 CALL_TIMEOUT_MS = 3_000
 EXISTS_TIMEOUT_MS = 3_000
@@ -39,6 +40,7 @@ class NodeContext(NamedTuple):
     settings: Mapping[str, object]
     image: Callable[[], MetadataImage]
     leaders: LeaderTable
+    troubles: Troubles | None = None
 
 
 class TransactionCalls:
@@ -57,7 +59,7 @@ class TransactionCalls:
         self._links = links
         self._controller = controller
         self._tasks = tasks
-        sender = SenderParts(node.clock, node.leaders, node.image, self.send, self._topic_exists)
+        sender = SenderParts(node.clock, node.leaders, node.image, self.send, self._topic_exists, node.troubles)
         parts = ServiceParts(node.node_id, sender, node.wall_time_ms, node.settings, self._allocate)
         self.service = TransactionService(parts, MarkerReceiver(node.clock, find))
         self.service.set_incarnation(incarnation)

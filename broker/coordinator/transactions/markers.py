@@ -36,6 +36,7 @@ from broker.records.control import Marker
 from broker.settings.broker import KEEP_DELETED
 from raft.api import Clock
 from wal.entry import GroupId
+from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
 
@@ -45,6 +46,7 @@ ANSWER_MS_MAX = 500
 """Time limit of a response. Markers that are not committed by then are requested again, so that a slow partition does not delay the others."""
 CLOCK_SKEW_MS = 5_000
 """A transaction that began this long after a topic was deleted does not wait for that topic's partitions if they are unavailable."""
+STUCK = Trouble("transaction_stuck", "start the nodes of that partition, or free their disks", after_ms=30_000, expires_ms=10_000)
 
 
 class SenderParts(NamedTuple):
@@ -56,6 +58,7 @@ class SenderParts(NamedTuple):
     image: Callable[[], MetadataImage]
     send: Send
     topic_exists: Callable[[str, Callable[[bool | None], None]], None]
+    troubles: Troubles | None = None
 
 
 class MarkerJob:
@@ -228,6 +231,9 @@ class MarkerSender:
 
     def _retry_later(self, delivery: _Delivery) -> None:
         self._later.append(delivery)
+        if self._parts.troubles is not None:
+            name = "{}-{}".format(*delivery[1])
+            self._parts.troubles.report(STUCK, f"transactions cannot end, because {name} does not take their markers", name)
         if not self._timer:
             self._timer = True
             self._parts.clock.call_later(self._backoff_ms, self._retry)

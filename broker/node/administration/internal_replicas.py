@@ -96,4 +96,4 @@ class InternalReplicas:
             log.info("Adding replicas to %s, for their configured replication factor", names)
         else:
             self._next_ms = max(self._next_ms, now_ms + STEADY_MS)
-            log.warning("Adding replicas to %s is postponed: %s", names, failure)
+            log.error("Adding replicas to %s is postponed: %s", names, failure)

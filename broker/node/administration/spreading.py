@@ -20,12 +20,14 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
 from broker.settings import int_setting
 from broker.settings.broker import REBALANCE_AFTER
+from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_cluster")
 
 FOLLOWERS_LATER_MS = 30_000
 OBSTACLES = ("no_leader", "leaderless_partitions", "disk_full", "disk_nearly_full")
 """Problems with which moves would not end, or would do harm."""
+POSTPONED = Trouble("rebalance_postponed", "make room, or see kraft-ctl rebalance --dry-run", expires_ms=UNTIL_CLEARED)
 
 
 class Spreading:
@@ -44,6 +46,8 @@ class Spreading:
         """Called about twice a second."""
         base, image = self._base, self._base.image()
         self._note_changes(image, now_ms)
+        if not self._due:
+            base.troubles.clear(POSTPONED)
         if not self._due or self._busy:
             return
         after_ms = int_setting(base.settings, REBALANCE_AFTER)
@@ -88,6 +92,7 @@ class Spreading:
                 return
             if full := self._without_room(moves):
                 log.warning("The rebalance is postponed: too little free disk space on %s; see kraft-ctl rebalance --dry-run", nodes_text(full))
+                self._base.troubles.report(POSTPONED, f"the rebalance is postponed: too little free disk space on {nodes_text(full)}")
                 return
             task = await self._movement.rebalance(dry_run=False, plan=moves)
             log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: kraft-ctl task cancel %s", len(moves), task["id"])

@@ -1,4 +1,4 @@
-"""Reports certificates that this node uses and that end soon."""
+"""Reports certificates that this node uses and that end soon, and renewed ones that it cannot use."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from broker.config import NodeConfig, TlsConfig
+from broker.network.tls import why_unusable
 from broker.node.health.problems import DEGRADED, Problem, utc
 
 READ_EVERY_MS = 10_000
@@ -25,7 +26,8 @@ class _Watched:
     tls: TlsConfig
     trust: bool = False
     reloaded: bool = False
-    seen: tuple[int, ...] | None = None
+    seen: list[tuple[int, int]] | None = None
+    unusable: str = ""
     warn_ms: int = 0
     end_ms: int = 0
 
@@ -35,11 +37,14 @@ class _Watched:
 
         from broker.io.key_stores import certificates_of
 
-        file = os.stat(self.tls.cert_file) if self.reloaded else None
-        version = (file.st_mtime_ns, file.st_ino) if file else ()
+        paths = filter(os.path.exists, (self.tls.cert_file, self.tls.key_file) if self.reloaded else ())
+        version = [(file.st_mtime_ns, file.st_ino) for file in map(os.stat, paths)]
         if version == self.seen:
             return
+        self.unusable = why_unusable(self.tls) if self.seen is not None else ""
         self.seen = version
+        if self.unusable:
+            return  # the port keeps the old certificate
         try:
             found = x509.load_pem_x509_certificates(certificates_of(self.tls, self.trust))
         except x509.InvalidVersion as error:
@@ -86,6 +91,9 @@ class CertificateWatch:
     def problems(self, wall_ms: int) -> list[Problem]:
         found = []
         for one in self._watched:
+            if one.unusable:
+                reason = f"{one.name} was replaced, but the old one stays in use: {one.unusable}"
+                found.append(Problem("certificate_unusable", DEGRADED, reason, "correct the files; the node cannot start with them", self._node_id))
             if one.end_ms and wall_ms >= one.warn_ms:
                 reason = f"{one.name} {'expires' if wall_ms < one.end_ms else 'expired'} at {utc(one.end_ms)}; after that, new connections fail"
                 action = "renew it" if one.reloaded else "renew it, and restart the node"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health.certificate_watch import CertificateWatch
@@ -21,6 +22,7 @@ from broker.node.health.problems import (
     partition_problems,
     quorum_problem,
     repair_of,
+    state_problems,
     trouble_problems,
     utc,
 )
@@ -163,11 +165,16 @@ class Health:
         if base.failure.error.done():
             text = f"the node is stopping after an error: {base.failure.error.result()}"
             found.append(Problem("failed", UNHEALTHY, text, "see the end of its log", node))
+        action = "correct its settings or remove it from listeners, and restart the node"
+        found += [Problem("listener_closed", UNHEALTHY, one.why_closed, action, node) for one in base.config.listeners if one.closed]
         flushing_ms = progress.member.driver.flushing.running_ms if progress.member is not None else 0
         found += [msgspec.structs.replace(problem, node_id=node) for problem in self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])]
         if base.memory.lasting:
             text = "the memory budget is short; connections that hold much memory are not read"
             found.append(Problem("memory_short", DEGRADED, text, "see docs/reference/limits.md; the log names the largest users", node))
+        if failure := audit.failure():
+            text = f"the audit log cannot be written, so its events are lost: {failure}"
+            found.append(Problem("audit_failing", DEGRADED, text, "check the disk and the permissions of audit.file", node))
         trash = base.image().trash  # their damaged replicas are rebuilt when they are restored
         damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash]
         quarantined = [f"{log.topic}-{log.partition} is quarantined: {log.quarantined}" for log in damaged_logs]
@@ -177,6 +184,7 @@ class Health:
             action = "the replica is rebuilt within minutes if a majority of others is in sync; otherwise restore or add some"
             damaged = [*progress.member.scrubbing.waiting.values()][:QUARANTINED_SHOWN_MAX]
             found += [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {one.error}", action, node) for one in damaged]
+            found += state_problems(progress.member.memory_parts(), node)
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems

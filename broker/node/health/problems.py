@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 import msgspec
 
 from broker.config import WORKER_STRIDE
+from broker.coordinator.runtime.coordinators import NEW_NAMES_SHARE
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from wal.troubles import Troubles
@@ -18,6 +19,12 @@ DEGRADED, UNHEALTHY = "degraded", "unhealthy"
 DISK_NEARLY_FULL_BYTES_MAX = 5 << 30
 NAMES_MAX = 5
 REPAIR = "start it; if its disk is lost, follow docs/operations/disk-lost.md"
+_STATES = {
+    "state machine of groups": (NEW_NAMES_SHARE, "groups"),
+    "state machine of transactions": (NEW_NAMES_SHARE, "transactional ids"),
+    "state of share groups": (1.0, "share groups"),
+}
+"""Parts of the memory: the share of their limit from which they refuse something new, and what."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -128,6 +135,17 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
         if removed := missing.keys() - image.brokers.keys():
             action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: kraft-ctl rebalance"
         found.append(Problem("under_replicated_partitions", DEGRADED, text, action))
+    return found
+
+
+def state_problems(parts: Mapping[str, tuple[int, int]], node: int) -> list[Problem]:
+    """`parts`: see `Member.memory_parts`."""
+    found = []
+    for name, (used, limit) in parts.items():
+        share, what = _STATES.get(name, (0, ""))
+        if what and used >= int(limit * share):
+            text = f"new {what} are refused: the existing ones take {used // MIB} of {limit // MIB} MiB"
+            found.append(Problem("state_full", DEGRADED, text, f"use fewer {what}, or add memory or nodes (docs/reference/limits.md)", node))
     return found
 
 

@@ -234,7 +234,7 @@ class NodeView:
         produce = [api for api in apis if api.name == "Produce"]
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
-            "ready": self.ready()[0] == 200,
+            "ready": self.ready(["listener_closed"])[0] == 200,  # the supervisor would otherwise never finish its start
             "secured": self.secured(),
             "incarnation": self._base.incarnation,
             "requests": sum(api.requests for api in apis),

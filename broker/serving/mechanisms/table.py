@@ -12,12 +12,14 @@ from broker.security.mechanism import Identity, LoginError, Mechanism
 from broker.serving.mechanisms.oauthbearer import OAuthBearer
 from broker.serving.mechanisms.plain import Passwords, Plain
 from broker.serving.mechanisms.scram import BrokerState, Scram
+from wal.troubles import Troubles
 
 
 class Mechanisms:
     """`check_password` and `check_token` are for logins without SASL. `hash_thread`: for the hashes of passwords."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, broker: BrokerState, troubles: Troubles) -> None:
+        self._troubles = troubles
         self._broker = broker
         self._verifiers: dict[Issuer, BearerVerifier] = {}
         passwords = Passwords(lambda: broker.image.users)
@@ -39,7 +41,7 @@ class Mechanisms:
         if issuer is None:
             raise LoginError("no issuer of tokens is configured")
         if issuer not in self._verifiers:
-            self._verifiers[issuer] = BearerVerifier(issuer)
+            self._verifiers[issuer] = BearerVerifier(issuer, self._troubles)
         return self._verifiers[issuer]
 
     def stop(self) -> None:

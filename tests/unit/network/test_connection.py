@@ -347,6 +347,7 @@ def test_connections_above_max_connections_are_refused() -> None:
     assert server.stats.connections == 1
     assert not server.client().transport.closing
     assert server.stats.connections_refused == 1
+    assert server.stats.troubles.counts() == {"connections_refused": 1}
 
 
 def test_unknown_api_key_or_version_closes_the_connection_without_response() -> None:

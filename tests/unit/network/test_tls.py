@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import struct
 from collections import Counter
 from pathlib import Path
 
@@ -84,4 +85,16 @@ async def test_a_first_message_in_several_records_is_refused(tmp_path: Path) -> 
     with socket.create_connection(("127.0.0.1", listener.port)) as client:
         client.sendall(message[:3] + (20).to_bytes(2, "big") + message[5:25])
         await until(lambda: listener.stats.connections_refused == 1, "the end of the connection")
+    await listener.stop(0)
+
+
+async def test_tcp_probes_are_no_failed_handshakes(tmp_path, caplog):
+    authority, listener = await started(tmp_path)
+    for resets in (0, 1):
+        with socket.create_connection(("127.0.0.1", listener.port)) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+    _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
+    await until(lambda: listener.stats.connections == 1, "the connection after them")
+    assert listener.stats.connections_refused == 0 and "handshake" not in caplog.text
+    writer.close()
     await listener.stop(0)

@@ -55,7 +55,7 @@ def test_events_that_cannot_be_written_are_reported(events, tmp_path, caplog):
     (tmp_path / "audit").unlink()
     (tmp_path / "audit").mkdir()
     audit.write("DeleteTopics", audit.OK, "ann", "::1")
-    wait_until("the error", lambda: "cannot be written" in caplog.text)
+    wait_until("the error", lambda: "cannot be written" in caplog.text and audit.failure() == "Is a directory")
     (tmp_path / "audit").rmdir()
     assert [(one["action"], one["events"]) for one in events()] == [("Dropped", 1)]
 

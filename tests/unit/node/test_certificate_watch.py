@@ -37,6 +37,18 @@ def test_a_renewed_file_ends_the_warning_only_where_it_is_used(tmp_path):
     watch = watching(tmp_path, TlsConfig(str(store), stores=KeyStores(password="hush")))
     assert len(reasons(watch)) == 2
     store.write_text("half")
-    assert len(reasons(watch)) == 2
+    assert len(reasons(watch)) == 3
     make_pkcs12(make_certificate(authority, "new")[0], "hush").replace(store)
+    assert reasons(watch) == ["the certificate of the Raft port expired"]
+
+
+def test_a_renewed_certificate_counts_only_with_its_key(tmp_path):
+    authority = make_authority(tmp_path)
+    (certificate, key), (new, new_key) = (make_certificate(authority, name) for name in ("node", "new"))
+    expire(authority, certificate)
+    watch = watching(tmp_path, TlsConfig(str(certificate), str(key)))
+    expired = reasons(watch)
+    new.replace(certificate)
+    assert "the old one stays in use" in reasons(watch)[0] and reasons(watch)[1:] == expired
+    new_key.replace(key)
     assert reasons(watch) == ["the certificate of the Raft port expired"]

@@ -17,6 +17,7 @@ from broker.settings.broker import REBALANCE_AFTER
 from tests.unit.metadata.test_tasks import cluster, register, settle
 from tests.unit.node.test_movement import movement
 from tests.unit.raft.stage import GROUP
+from wal.troubles import Troubles
 
 AFTER_MS = 10_000
 
@@ -30,6 +31,7 @@ class Node:
         self.spawned: list[Coroutine[Any, Any, None]] = []
         self.base: Any = SimpleNamespace(
             node_id=1,
+            troubles=Troubles(),
             image=lambda: self.replica.machine.image,
             settings={REBALANCE_AFTER: AFTER_MS},
             machine=SimpleNamespace(serving=True),

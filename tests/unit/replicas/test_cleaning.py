@@ -361,6 +361,7 @@ def test_full_disk_interrupts_a_pass(caplog: pytest.LogCaptureFixture) -> None:
     node.timers.advance(1000)
     assert "topic-0: the compaction of the log was interrupted and will be repeated: " in caplog.text
     assert node.contents() == expected
+    assert node.cleaning.troubles.counts() == {"compaction_failing": 1}
     node.fs.faults.free_bytes = None
     assert node.clean() == 1
 

@@ -16,6 +16,7 @@ from broker.security.mechanism import LoginError, LoginUnavailableError
 from broker.settings.issuers import issuer_of
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.issuer import FLAWS, LocalIssuer
+from wal.troubles import Troubles
 
 
 @pytest.fixture(scope="module")
@@ -79,11 +80,14 @@ async def test_wrong_tokens_do_not_flood_the_issuer(issuer):
 
 async def test_keys_outlast_a_broken_source_but_not_their_removal(issuer, tmp_path, caplog):
     file, token = tmp_path / "my keys.json", issuer.token("ann")
-    verifier = BearerVerifier(replace(issuer.config, jwks_url=file.as_uri(), refresh_ms=0, backoff_ms=0, backoff_ms_max=0))
+    troubles = Troubles()
+    verifier = BearerVerifier(replace(issuer.config, jwks_url=file.as_uri(), refresh_ms=0, backoff_ms=0, backoff_ms_max=0), troubles)
     with pytest.raises(LoginUnavailableError):
         await verifier.verify(token)
+    assert "nobody can log in" in str(troubles.shown())
     file.write_text(json.dumps(issuer.keys()), "utf-16")
     await verifier.verify(token)
+    assert not troubles.shown()
     file.write_text('{"keys": []}')
     with pytest.raises(LoginError, match="no key"):
         await verifier.verify(token)

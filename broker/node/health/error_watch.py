@@ -1,0 +1,23 @@
+"""Shows in health that the log keeps getting errors. It covers retried work that reports no trouble of its own, and faults that nobody foresaw."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import PurePath
+
+from wal.troubles import Trouble, Troubles
+
+REPEATED = Trouble("repeated_errors", "read the errors in the log of that node", after_ms=30_000, expires_ms=90_000)
+"""Periodic work that has failed is retried after a minute."""
+
+
+class ErrorWatch(logging.Handler):
+    """Names the place and not the message, because more people may read health than the log."""
+
+    def __init__(self, troubles: Troubles) -> None:
+        super().__init__(logging.ERROR)
+        self._troubles = troubles
+
+    def emit(self, record: logging.LogRecord) -> None:
+        place = "/".join(PurePath(record.pathname).parts[-2:])
+        self._troubles.report(REPEATED, f"some work keeps failing: {record.name} logs errors again and again ({place})", f"{place}:{record.lineno}")
