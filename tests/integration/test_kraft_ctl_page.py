@@ -73,9 +73,9 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
             Thread(target=run, daemon=True).start()
 
         def ctl(*lines: str) -> None:
-            addresses = ["-b", cluster.bootstrap, "--admin", f"127.0.0.1:{cluster.nodes[1].admin}"]
+            addresses = {"CHRONIKCTL_BOOTSTRAP_SERVERS": cluster.bootstrap, "CHRONIKCTL_ADMIN": f"127.0.0.1:{cluster.nodes[1].admin}"}
             for line in lines:
-                done = CliRunner().invoke(app, [*line.split(), *addresses], input="a long password\n")
+                done = CliRunner().invoke(app, line.split(), env=addresses, input="a long password\n")
                 assert done.exit_code == 0, done.output
 
         scenes = {
