@@ -82,10 +82,10 @@ class Member:
         base.failure.stop_first(self.driver.stop)
         base.machine.policy = _policy(base, self.driver, usual_time_ms)
 
-        surroundings = NodeContext(base.node_id, clock, base.wall_time_ms, base.settings, base.image, base.leaders)
+        surroundings = NodeContext(base.node_id, clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles)
         self.transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
         internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(config.seeds))
-        self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms)
+        self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms, troubles=base.troubles)
         self.coordination.add(TRANSACTIONS_TOPIC, self.transactions.observe)
         self.coordination.groups.fit_to_budget(base.memory, "group requests")
         self.transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
@@ -142,7 +142,7 @@ class Member:
         self.copying = Copying(self.driver)
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
         self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
-        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper)
+        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles)
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
@@ -195,7 +195,7 @@ class Member:
         )
 
     def _shares(self, base: NodeBase, partitions: PartitionContext) -> ShareService:
-        context = ShareContext(partitions, base.image, base.settings, base.memory)
+        context = ShareContext(partitions, base.image, base.settings, base.memory, base.troubles)
         peers = Peers(base.node_id, base.leaders, base.links)
         return ShareService(context, self.replicas.by_id, self._partition, self.coordination.groups, base.controller, peers, base.tasks)
 
