@@ -266,6 +266,7 @@ def test_a_transaction_ends_in_a_deleted_topic_whose_name_is_used_again(commit: 
     leader, one.leader = one.leader, 0 if leaderless else one.leader
     client.end(commit)
     world.clock.advance(5_000)
+    assert ("transaction_stuck" in world.troubles.counts()) == leaderless
     one.leader = leader
     world.clock.advance(5_000)
     world.image = image

@@ -29,6 +29,7 @@ from broker.records.reader import Record, read_batches
 from tests.clock import ManualClock
 from tests.unit.partition.fakes import FakeGroup
 from wal.entry import Entry, EntryKind, GroupId, group_id
+from wal.troubles import Troubles
 
 NODES = (1, 2, 3)
 DATA = "data"
@@ -148,6 +149,7 @@ class World:
     def __init__(self, seed: int, bumps: bool, loss: float = 0.1) -> None:
         self.random = Random(seed)
         self.clock = ManualClock()
+        self.troubles = Troubles()
         self.bumps = bumps
         self.loss = loss
         self.next_id = 100
@@ -169,7 +171,7 @@ class World:
         def send(to: int, method: str, payload: bytes, reply: Reply) -> None:
             self.send(node, to, method, payload, reply)
 
-        sender = SenderParts(self.clock, self, lambda: self.image, send, lambda name, done: done(self.exists))
+        sender = SenderParts(self.clock, self, lambda: self.image, send, lambda name, done: done(self.exists), self.troubles)
         parts = ServiceParts(node, sender, lambda: self.clock.now_ms(), {}, self._allocate)
         return TransactionService(parts, MarkerReceiver(self.clock, lambda group: self.find(node, group)))
 

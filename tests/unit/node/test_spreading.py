@@ -108,9 +108,11 @@ async def test_it_does_not_fill_the_disk_of_a_new_node(caplog: pytest.LogCapture
     register(node.replica, 5)
     node.report.disk_free_bytes = 900
     assert await node.rebalances_after(2 * AFTER_MS) == 0
-    assert "too little free disk space on nodes 4, 5" in caplog.text
+    assert "too little free disk space on nodes 4, 5" in caplog.text and node.base.troubles.shown()
     node.report.disk_free_bytes = 10_000
     assert await node.rebalances_after(AFTER_MS) == 1
+    await node.rebalances_after(500)
+    assert not node.base.troubles.shown()
 
 
 async def test_it_waits_for_moves_of_kafkas_tools() -> None:

@@ -53,3 +53,19 @@ def test_a_topic_needs_prefix_and_consent(name, configs, text, caplog):
     bench.configure({NAME: ""})
     bench.wait(2000)
     assert bench.positions() == [(1, 0)]
+
+
+def test_health_shows_letters_that_wait():
+    bench = Bench({NAME: "dlq.g"})
+    bench.create("dlq.g", {})
+    bench.produce()
+    reject(bench, 0)
+    node = bench.process.node
+
+    def is_shown():
+        node.base.troubles.tick(node.base.clock.now_ms())
+        return any(one.code == "queue_blocked" and ENABLE in one.reason for one in node.health.own_problems())
+
+    bench.until(is_shown)
+    bench.configure({NAME: ""})
+    bench.until(lambda: not is_shown())
