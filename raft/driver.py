@@ -218,15 +218,19 @@ class Driver:
         """Append what the state machines of led groups have collected since the last flush, as one entry per group."""
         context, settings = self.context, self._settings
         dirty, context.dirty = context.dirty, []
+        if META_GROUP in dirty:  # It waits only for its own entries: those of partitions may wait for a deletion.
+            dirty.remove(META_GROUP)
+            dirty.insert(0, META_GROUP)
         for position, group_id in enumerate(dirty):
-            if context.uncommitted_bytes >= settings.max_uncommitted_bytes or context.uncommitted_entries >= settings.max_uncommitted_entries:
+            group = self.groups.get(group_id)
+            full = context.uncommitted_bytes >= settings.max_uncommitted_bytes or context.uncommitted_entries >= settings.max_uncommitted_entries
+            if full and (group_id != META_GROUP or group is None or group.uncommitted):
                 context.dirty = dirty[position:] + context.dirty  # continues when something is committed
                 return
             if position == GROUPS_PER_TURN:
                 context.dirty = dirty[position:] + context.dirty
                 context.schedule_turn()
                 return
-            group = self.groups.get(group_id)
             if group is None:
                 continue
             group.dirty = False

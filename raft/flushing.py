@@ -120,9 +120,7 @@ class Flushing:
         if not store.has_staged():
             for peer in context.peers.values():
                 if peer.data_flushed != peer.data_seen:
-                    peer.data_flushed = peer.data_seen
-                    if not context.turn_scheduled:
-                        context.schedule_turn()
+                    self._ask_for_more(peer)
             if self._waiting:
                 # Everything that these depend on is durable already.
                 waiting, self._waiting = self._waiting, []
@@ -132,6 +130,11 @@ class Flushing:
         if job is None:
             if self._starved_ms == NEVER:
                 self._starved_ms = self._clock.now_ms()
+            if store.disk_full and store.memory_bytes <= store.memory_limit_bytes:
+                # A large entry may wait for space. The deletion that frees it must still arrive.
+                for peer in context.peers.values():
+                    if peer.data_flushed != peer.data_seen:
+                        self._ask_for_more(peer)
             return  # the journal is full; background work frees space
         self._starved_ms = NEVER
         self._job = job
@@ -141,6 +144,12 @@ class Flushing:
         complete = not store.has_staged()
         seen = [(peer, peer.data_seen) for peer in context.peers.values()]
         context.disk.submit_flush(job, lambda error: self._done(job, seen, complete, error))
+
+    def _ask_for_more(self, peer: Peer) -> None:
+        """Let the peer send further data messages. This acknowledges no entry."""
+        peer.data_flushed = peer.data_seen
+        if not self._context.turn_scheduled:
+            self._context.schedule_turn()
 
     def _done(self, job: Flush, seen: list[tuple[Peer, int]], complete: bool, error: BaseException | None) -> None:
         context, store = self._context, self._store

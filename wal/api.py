@@ -321,6 +321,9 @@ class WalStore(Protocol):
     def cache(self) -> Cache:
         """Entries that are in segments, and kept for readers of the log's end."""
 
+    def missing_space_bytes(self, entry_bytes: int) -> int:
+        """Disk space to free before the journal can grow for an entry of this size. Asks the file system only if it has to grow."""
+
     def overhead_bytes(self) -> int:
         """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much.
 

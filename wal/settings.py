@@ -72,6 +72,11 @@ class WalSettings:
         return self.journal_file_bytes - BLOCK_BYTES
 
     @property
+    def widening_bytes(self) -> int:
+        """Free space that a change to wide files needs: two of them, and their reserve."""
+        return WIDE * (2 * self.journal_file_bytes + self.reserve_bytes)
+
+    @property
     def entry_bytes_max(self) -> int:
         """Largest payload of one entry. In a wide journal file, it leaves about a third to other logs."""
         return (WIDE - 1) * self.journal_file_bytes + BLOCK_BYTES

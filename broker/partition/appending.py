@@ -353,7 +353,7 @@ class Appender:
         limit = max(self.config.max_message_bytes, ORDINARY_MESSAGE_BYTES)
         if size_bytes > limit:
             raise KafkaError(ErrorCode.RECORD_LIST_TOO_LARGE, f"{size_bytes} bytes for one partition; the limit is {limit}, send smaller requests")
-        error = self._context.large_batch_error()
+        error = self._context.large_batch_error(size_bytes)
         if error is not None:
             self._remember_refusal()
             raise error

@@ -21,7 +21,7 @@ def _ignore(delta: int) -> None: ...
 def _ignore_group(group_id: GroupId) -> None: ...
 
 
-def _no_error() -> KafkaError | None:
+def _no_error(size_bytes: int) -> KafkaError | None:
     return None
 
 
@@ -66,7 +66,7 @@ class PartitionContext(NamedTuple):
     apply_bytes_max: int = 1 << 20  # may be 15,000 batches
     expansion: ExpansionLimit | None = None
     overfull: Callable[[], bool] = _never
-    large_batch_error: Callable[[], KafkaError | None] = _no_error  # why more than 16 MiB cannot be one entry now
+    large_batch_error: Callable[[int], KafkaError | None] = _no_error  # why a size above 16 MiB cannot be one entry now
 
 
 class Watermarks:

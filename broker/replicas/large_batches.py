@@ -11,8 +11,22 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.levels import LARGE_BATCHES
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
 from broker.metadata.operations.operations import UseLevel
+from wal.api import WalStore
+from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
+
+NO_SPACE = Trouble("large_batch_refused", "delete topics or records, or make the disk larger; smaller batches are accepted")
+
+
+def space_error(store: WalStore, troubles: Troubles, size_bytes: int) -> KafkaError | None:
+    """The error for a batch that would wait for disk space. Once appended, it would hold up all records of this node."""
+    missing_bytes = store.missing_space_bytes(size_bytes)
+    if not missing_bytes:
+        return None
+    text = f"a batch of {size_bytes >> 20} MiB is refused until {-(-missing_bytes >> 20)} MiB more are free on the disk"
+    troubles.report(NO_SPACE, text)
+    return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{text}; nothing was appended")
 
 
 class LargeBatches:

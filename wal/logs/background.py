@@ -18,7 +18,6 @@ from wal.logs.jobs import BackgroundJob, CheckpointJob, MakeFileJob, RemovalJob,
 from wal.logs.reclaim import Reclaim
 from wal.logs.trash import Removals, Trash, TrashJob
 from wal.logs.write_behind import WriteBehind
-from wal.settings import WIDE
 
 
 class Store(Protocol):
@@ -89,6 +88,9 @@ class Background:
                 return self._plan_file(size_bytes)
         if self._flushes.wide_wanted and not self._store.disk_full:
             return self._plan_widening()
+        if self._store.disk_full and not self._flushes.large_waits and self._store.space_needed_bytes == self._settings.widening_bytes:
+            self._flushes.wide_wanted = False  # The large entry was deleted or replaced, so its space is no longer needed.
+            self._store.space_needed_bytes = self._journal.reserve_bytes
         urgent = self._reclaim.target or self._checkpoints.due or self._store.disk_full or not self._journal.free
         if urgent and (job := self._plan_journal(busy)) is not None:
             return job
@@ -167,7 +169,7 @@ class Background:
     def _plan_widening(self) -> BackgroundJob:
         """Check that the disk has room for two wide files and their reserve. Otherwise it counts as full, and the large entry waits."""
         self._flushes.wide_wanted = False
-        needed_bytes = WIDE * (2 * self._settings.journal_file_bytes + self._settings.reserve_bytes)
+        needed_bytes = self._settings.widening_bytes
         job = SpaceJob(self._store.fs, self._store.directory, needed_bytes)
         job.size_bytes = needed_bytes - self._journal.reserve_bytes
         return self._planned(job, self._journal.widen)

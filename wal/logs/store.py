@@ -292,6 +292,12 @@ class WalStore:
         if not self.disk_full:
             self.space_needed_bytes = reserve
 
+    def missing_space_bytes(self, entry_bytes: int) -> int:
+        settings = self.settings
+        if entry_bytes <= settings.ordinary_bytes_max or self._journal.file_bytes > settings.journal_file_bytes:
+            return 0
+        return max(settings.widening_bytes - self.fs.free_bytes(self.directory), 0)
+
     def note_no_space(self, size_bytes: int) -> None:
         self.disk_full = True
         self.space_needed_bytes = max(self.space_needed_bytes, self._journal.reserve_bytes + size_bytes)

@@ -38,7 +38,7 @@ from broker.replicas.expiry import ProducerSweep
 from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
-from broker.replicas.large_batches import LargeBatches
+from broker.replicas.large_batches import LargeBatches, space_error
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
 from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
 from broker.replicas.move_limits import MoveLimits
@@ -103,7 +103,7 @@ class Member:
             run_on_thread=base.disk.submit_records,
             expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
             overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
-            large_batch_error=large_batches.ask,
+            large_batch_error=lambda size_bytes: large_batches.ask() or space_error(store, base.troubles, size_bytes),
             check_retention=self.retention.check_soon,
             journal_full=lambda: store.disk_full and store.memory_is_short(),
         )

@@ -85,3 +85,13 @@ def test_a_disk_that_large_entries_have_filled_still_takes_votes(free_bytes):
     disk.fs.faults.free_bytes = 10 * RESERVE
     disk.work(30)
     assert not disk.store.disk_full and disk.store.memory_bytes == 0
+
+
+def test_the_disk_is_no_longer_full_when_the_waiting_entry_is_deleted():
+    disk = Disk(3 * RESERVE)
+    add(disk.store.create_group(OTHER, "other", b"voters"), 1, LARGEST)
+    disk.work()
+    assert disk.store.disk_full
+    disk.store.delete_group(OTHER)
+    disk.work(30)
+    assert not disk.store.disk_full
