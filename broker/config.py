@@ -1,20 +1,72 @@
-"""Validated, immutable configuration of a node, with its defaults. `cli.config` creates it from flags, environment and file.
+"""The resolved, immutable configuration of a node. `cli.config` creates it, and fills each field that is declared with `key`.
 
-Addresses are "host:port".
+Addresses are "host:port". A worker may get this value from a supervisor of an earlier release, so fields keep their names and new ones have defaults.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field
+from enum import Enum
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
+
+from wal.settings import PROFILES, WalSettings
 
 KIB = 1024
 MIB = 1024 * KIB
+PORT_MAX = 65_535
+WORKERS_MAX = 256
 
 WORKER_STRIDE = 65_536
 """Worker k of node n is broker n + 65,536·k. Only worker 0 is named in seed_nodes."""
+
+Value = int | bool | str | tuple[str, ...]
+_V = TypeVar("_V", bound=Value)
+
+
+class Kind(Enum):
+    """Type of a value, with its description for error messages."""
+
+    INT = "a whole number"
+    BOOL = "true or false"
+    TEXT = "a text"
+    LIST = "a list of texts"
+    SIZE = 'whole bytes, or a size such as "512MiB"'
+    MS = 'whole milliseconds, or a duration such as "1.5s"'
+    SECONDS = 'whole seconds, or a duration such as "5m"'
+    PATH = "a path"
+    HOST = "a host"
+    LEVELS = "log levels"
+    COUNT = "auto or a number"
+
+
+@dataclass(frozen=True, slots=True)
+class Key:
+    """One key, by its dotted name in the file. `env`: alternative environment variables, beside CHRONIK_<NAME>."""
+
+    name: str
+    kind: Kind
+    default: Value
+    doc: str
+    low: int = 0
+    high: int = 2**63 - 1
+    choices: tuple[str, ...] = ()
+    env: tuple[str, ...] = ()
+    secret: bool = False
+    ceiling: int = 0
+    """The most that other nodes receive. A higher value acts as this one, with a warning."""
+
+    @property
+    def env_names(self) -> tuple[str, ...]:
+        """Environment variables that set the key, highest precedence first."""
+        return ("CHRONIK_" + self.name.replace(".", "_").upper(), *self.env)
+
+
+def key(kind: Kind, default: _V, doc: str, low: int = 0, high: int = 2**63 - 1, *, name: str = "", **more: Any) -> _V:
+    """Declare a field as a key. Without `name`, the key has the name of the field, in the `SECTION` of its class. `more`: see `Key`."""
+    declared = Key(name, kind, default, doc, low, high, **more)
+    return field(default=default, repr=not declared.secret, metadata={"key": declared})
 
 
 class Seed(NamedTuple):
@@ -34,18 +86,25 @@ class RaftConfig:
     Invariant: heartbeat_interval_ms <= election_timeout_ms / 10.
     """
 
-    election_timeout_ms: int = 1_000
+    SECTION = "cluster.raft"
+    election_timeout_ms: int = key(Kind.MS, 1_000, "Time without a heartbeat after which an election starts, at least.", 50, 600_000)
     election_timeout_ms_max: int = 1_500
-    heartbeat_interval_ms: int = 80
-    max_payload_entries: int = 1_000
-    enable_pipeline: bool = True
-    max_in_flight: int = 1_000
-    snapshot_log_size_threshold: int = 100_000
-    log_compaction_threshold: int = 100_000
-    max_snapshot_chunk_size_bytes: int = MIB
-    commit_batch_timeout_ms: int = 20
-    max_pending_entries: int = 100_000
-    max_pending_bytes: int = 64 * MIB
+    heartbeat_interval_ms: int = key(
+        Kind.MS, 80, "Time between heartbeats; at most a tenth of the election timeout. An idle node waits twice as long.", 1, 60_000
+    )
+    commit_batch_timeout_ms: int = key(Kind.MS, 20, "Time for which records gather behind a running fsync.", 0, 1_000)
+    max_pending_entries: int = key(Kind.INT, 100_000, "Uncommitted entries of a node; further records wait.", 100, 2**31 - 1)
+    max_pending_bytes: int = key(
+        Kind.SIZE, 64 * MIB, "Bytes of waiting records, at most an eighth of the memory budget; above it producers are not read.", MIB, 1024 * MIB
+    )
+    max_payload_entries: int = key(Kind.INT, 1_000, "Entries in one message to a follower.", 1, 1_000_000, ceiling=65_536)
+    enable_pipeline: bool = key(Kind.BOOL, True, "Send further messages before a follower has responded.")
+    max_in_flight: int = key(Kind.INT, 1_000, "Unacknowledged messages to a follower.", 1, 1_000_000)
+    snapshot_log_size_threshold: int = key(Kind.INT, 100_000, "Metadata entries between two snapshots.", 1)
+    log_compaction_threshold: int = key(Kind.INT, 100_000, "Metadata entries kept after a snapshot.", 1)
+    max_snapshot_chunk_size_bytes: int = key(
+        Kind.SIZE, MIB, "Bytes of one snapshot chunk.", 4096, 1024 * MIB, name="cluster.raft.max_snapshot_chunk_size", ceiling=16 * MIB - 1
+    )
 
 
 TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
@@ -98,7 +157,7 @@ class Issuer:
 
 @dataclass(frozen=True, slots=True)
 class ListenerConfig:
-    """A listener for clients. `name` "": the short form, made of `kafka_port` and its relatives in `NodeConfig`, which describes the addresses."""
+    """A listener for clients. It has no name if it is made of `kafka_port` and related keys. All workers of a machine listen on `shared_port`."""
 
     name: str = ""
     host: str = "0.0.0.0"
@@ -134,50 +193,89 @@ PLAIN_LISTENER = ListenerConfig()
 class NetworkConfig:
     """Network between nodes. Invariant: max_message_size_bytes > max_snapshot_chunk_size_bytes."""
 
-    max_message_size_bytes: int = 4 * MIB
-    connect_timeout_ms: int = 2_000
-    request_timeout_ms: int = 10_000
-    install_snapshot_timeout_s: int = 300
-    keepalive_interval_ms: int = 10_000
-    keepalive_timeout_ms: int = 5_000
-    report_interval_ms: int = 2_000
+    SECTION = "cluster.network"
+    max_message_size_bytes: int = key(
+        Kind.SIZE, 4 * MIB, "Bytes of one message between nodes.", 8192, 1024 * MIB, name="cluster.network.max_message_size", ceiling=16 * MIB
+    )
+    connect_timeout_ms: int = key(Kind.MS, 2_000, "Time limit for connecting to a node.", 10, 600_000)
+    request_timeout_ms: int = key(Kind.MS, 10_000, "Time limit for a request between nodes.", 10, 3_600_000)
+    install_snapshot_timeout_s: int = key(
+        Kind.SECONDS, 300, "As in cluster.raft; takes precedence over it.", 1, 86_400, name="cluster.network.install_snapshot_timeout_secs"
+    )
+    keepalive_interval_ms: int = key(Kind.MS, 10_000, "Time between keep-alive pings.", 100, 3_600_000)
+    report_interval_ms: int = key(
+        Kind.MS, 2_000, "Nodes ask each other for their health so often; in large clusters up to five times rarer.", 500, 60_000
+    )
+    keepalive_timeout_ms: int = key(Kind.MS, 5_000, "Time without a response to a ping after which the connection is closed.", 100, 3_600_000)
+    tls_mode: str = key(Kind.TEXT, "require", "accept, then prefer: steps on the way to TLS.", choices=("accept", "prefer", "require"))
     tls: TlsConfig | None = None
-    tls_mode: str = "require"
 
 
 @dataclass(frozen=True, slots=True)
 class StorageConfig:
-    """Files of the log.
+    """Files of the log."""
 
-    `profile`: one of `wal.settings.PROFILES`, the size limits of a flush. `scrub_*`: checks of old segments, at 0 bytes per second none.
-    """
-
+    SECTION = "cluster.storage"
     wal_dir: Path
     snapshot_dir: Path
-    profile: str = "high"
-    segment_size_bytes: int = 256 * MIB
-    snapshot_compression: str = "zstd"
-    scrub_bytes_per_second: int = 4 * MIB
-    scrub_interval_s: int = 86_400
-    snapshots_kept: int = 2
-    commit_batch_entries: int = 0  # 0: as the profile says
-    log_cache_bytes: int = 32 * MIB
-    write_once_bytes: int = 256 << 10
+    given_snapshot_dir: str = key(Kind.PATH, "", "Directory of snapshots; unset: data_dir/snapshots.", name="cluster.storage.snapshot_dir")
+    profile: str = key(
+        Kind.TEXT,
+        "high",
+        "Upper limits of entries and bytes per fsync.",
+        choices=tuple(PROFILES),
+        env=("CHRONIK_WAL_PROFILE",),
+        name="cluster.storage.wal_profile",
+    )
+    segment_size_bytes: int = key(Kind.SIZE, 256 * MIB, "Maximum size of a segment.", 64 * 1024, 2**31 - 1, name="cluster.storage.wal_segment_size")
+    snapshot_compression: str = key(Kind.TEXT, "zstd", "Compression of snapshots.", choices=("zstd", "none"))
+    snapshots_kept: int = key(
+        Kind.INT, 2, "Snapshots that are kept. The second one replaces a damaged newest one.", 2, 1_000, name="cluster.storage.snapshot_retention"
+    )
+    log_cache_bytes: int = key(
+        Kind.SIZE,
+        WalSettings().cache_bytes,
+        "Bytes of the newest records that stay in memory for readers, at most an eighth of the memory budget.",
+        name="cluster.storage.log_cache_size",
+    )
+    write_once_bytes: int = key(
+        Kind.SIZE,
+        WalSettings().write_once_bytes,
+        "A partition with this many bytes in one flush bypasses the journal, for an fsync of its own; 0: never.",
+        0,
+        2**31 - 1,
+        name="cluster.storage.write_once_size",
+    )
+    scrub_bytes_per_second: int = key(Kind.SIZE, 4 * MIB, "Rate at which old segments are checked for damage; 0: never.", 0, 2**31 - 1)
+    scrub_interval_s: int = key(
+        Kind.SECONDS,
+        86_400,
+        "How often all old segments are checked for damage, if the rate allows it.",
+        1,
+        name="cluster.storage.scrub_interval_secs",
+    )
+    commit_batch_entries: int = key(
+        Kind.INT, 0, "Most entries in one fsync; 0: as cluster.storage.wal_profile says.", 0, 20_000, name="cluster.raft.commit_batch_size"
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class AdminConfig:
     """Admin interface. `token`: needed for changes from other machines, unless `authentication` is False."""
 
-    host: str = "0.0.0.0"
-    port: int = 8080
-    token: str = field(default="", repr=False)
-    authentication: bool = True
-    trust_loopback: bool = False
-    """Whether requests from this machine need no token even if there is one, or if clients must log in."""
-    kafka_exporter_metrics: bool = False
-    registry_port: int = 0
-    """Port of the schema registry, on the same host and with the same TLS; 0: none."""
+    SECTION = "admin"
+    host: str = key(Kind.HOST, "0.0.0.0", "Address that the admin listener binds.", name="admin_host")
+    port: int = key(Kind.INT, 8080, "HTTP port for health, administration and metrics.", 1, PORT_MAX, name="admin_port")
+    registry_port: int = key(
+        Kind.INT, 0, "HTTP port of the schema registry on admin_host, usually 8081; 0: none.", 0, PORT_MAX, name="schema_registry_port"
+    )
+    token: str = key(Kind.TEXT, "", "Token for changes over the admin API; `config print` does not show it.", secret=True)
+    authentication: bool = key(Kind.BOOL, True, "false: everyone who reaches the admin port may change the cluster, without a token.")
+    trust_loopback: bool = key(Kind.BOOL, False, "true: programs and proxies on this machine need no token, even with a token or logins.")
+    console: str = key(Kind.TEXT, "on", "The web console at /console/.", choices=("on", "read-only", "off"))
+    logins: bool = key(Kind.BOOL, True, "false: the admin port accepts only tokens. Also so if unset and Kafka is harder to reach.")
+    protect_reading: bool = key(Kind.BOOL, False, "true: reading needs a token or a login, too, also for /metrics. Probes stay open.")
+    kafka_exporter_metrics: bool = key(Kind.BOOL, False, "Also export metrics with the names of kafka_exporter.")
     socket: Path | None = None
     """A worker also listens here, for its supervisor."""
     live_tls: TlsConfig | None = None
@@ -186,62 +284,101 @@ class AdminConfig:
     nodes_ca_file: str = ""
     """Authorities of the admin ports of all nodes; "": those of this machine."""
     principal_rules: str = "DEFAULT"
-    logins: bool = True
-    protect_reading: bool = False
-    console: str = "on"
-    """Or "read-only", or "off"."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuditConfig:
-    """`file` "": there is no audit log. `files`: how many are kept, with the current one."""
+    SECTION = "audit"
+    file: str = key(Kind.PATH, "", "File of the audit log; -: the standard output; unset: there is none.")
+    file_bytes: int = key(Kind.SIZE, 64 << 20, "Size at which the audit log begins a new file.", 4096, name="audit.file_size")
+    files: int = key(Kind.INT, 5, "Files of the audit log that are kept, with the current one.", 2, 1000)
 
-    file: str = ""
-    file_bytes: int = 64 * MIB
-    files: int = 5
+
+@dataclass(frozen=True, slots=True)
+class WorkersConfig:
+    SECTION = "workers"
+    count: str = key(Kind.COUNT, "1", "Worker processes, each a broker of its own; auto: one per core.", env=("CLUSTER_WORKERS", "WORKERS"))
+    first_port: int = key(Kind.INT, 0, "First of three ports for each worker; 0: kafka_port + 100.", 0, PORT_MAX)
+    memory_limit: int = key(Kind.SIZE, 1024 * MIB, "Bytes of memory for one worker.", 128 * MIB, env=("WORKER_MEMORY_LIMIT",))
+    memory_limit_total: int = key(Kind.SIZE, 0, "Bytes of memory for all workers; 0: that of the machine or cgroup.")
+    memory_warning_percent: int = key(Kind.INT, 75, "Share of a memory limit above which a warning is logged.", 1, 100)
+    memory_critical_percent: int = key(Kind.INT, 90, "Share of a memory limit above which a worker is restarted.", 1, 100)
+    max_crashes: int = key(Kind.INT, 10, "Crashes in an hour after which a worker stays down.", 1, 1000)
+    restart_delay_ms: int = key(Kind.MS, 5000, "Pause before a crashed worker is started again.", 0, 3_600_000, env=("WORKER_RESTART_DELAY",))
+    health_check_interval_ms: int = key(Kind.MS, 30_000, "Time between health checks.", 100, 3_600_000, env=("HEALTH_CHECK_INTERVAL",))
+    health_check_timeout_ms: int = key(Kind.MS, 5000, "Time in which a worker must answer a health check.", 10, 3_600_000)
+    health_check_max_failures: int = key(Kind.INT, 2, "Missed health checks in a row after which a worker is killed.", 1, 1000)
+    grace_period_ms: int = key(Kind.MS, 120_000, "Time without health checks for a worker that starts.", 100, 86_400_000)
+    heartbeat_interval_ms: int = key(Kind.MS, 30_000, "Time between reports of a worker.", 100, 86_400_000, env=("HEALTH_REPORT_INTERVAL",))
+    ipc_timeout_ms: int = key(Kind.MS, 30_000, "Time in which a worker must answer a message of the supervisor.", 10, 3_600_000)
+    ipc_max_message_size: int = key(Kind.SIZE, 32 * MIB, "Bytes of such an answer; the metrics are the largest.", 16 * 1024, 1024 * MIB)
+    ipc_compression: bool = key(Kind.BOOL, False, "Compress these answers with gzip.")
+    shutdown_timeout_ms: int = key(
+        Kind.MS, 30_000, "Time in which a worker must stop, before it is killed.", 100, 3_600_000, env=("GRACEFUL_SHUTDOWN_TIMEOUT",)
+    )
+    min: int = key(Kind.INT, 1, "Fewest workers.", 1, WORKERS_MAX, env=("CLUSTER_MIN_WORKERS",))
+    max: int = key(Kind.INT, 0, "Most workers; 0: the number does not follow the load.", 0, WORKERS_MAX, env=("CLUSTER_MAX_WORKERS",))
+    scale_up_percent: int = key(Kind.INT, 80, "Average CPU use of a core above which a worker is added.", 1, 100)
+    scale_down_percent: int = key(Kind.INT, 30, "Average CPU use of a core below which a worker is removed.", 0, 99)
+    scale_up_response_ms: int = key(Kind.MS, 1000, "Average time of Produce requests above which a worker is added; 0: ignored.", 0, 3_600_000)
+    scale_up_queue_length: int = key(Kind.INT, 50, "Waiting Produce requests per worker above which one is added; 0: ignored.", 0, 1_000_000)
+    scale_checks: int = key(Kind.INT, 3, "Health checks in a row that must agree before a worker is added.", 1, 1000)
+    scale_down_checks: int = key(Kind.INT, 3, "The same before a worker is removed.", 1, 1000)
+    scale_pause_ms: int = key(Kind.MS, 300_000, "Time from the end of a change to the next automatic one.", 0, 86_400_000)
+    scale_timeout_ms: int = key(Kind.MS, 21_600_000, "Time after which moves of partitions to or from a worker are cancelled.", 1000)
+    api_host: str = key(Kind.HOST, "127.0.0.1", "Address that the HTTP port of the supervisor binds.")
+    api_port: int = key(Kind.INT, 9000, "HTTP port of the supervisor; 0: none.", 0, PORT_MAX, env=("CLUSTER_API_PORT",))
+    log_stats: bool = key(Kind.BOOL, False, "Log statistics of the workers after each heartbeat.", env=("LOG_CLUSTER_STATS",))
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Configuration of one node.
+    """Configuration of one node, or of one of its workers.
 
-    `advertised_host`: "" = clients get the address that they have connected to. `kafka`: broker settings by Kafka name. `cluster_enabled`: False =
-    single node without a Raft listener. Without `seeds`, a node with an empty data directory creates a cluster, which others can join later.
-    `shared_port`: a further port for clients, on which all workers of a machine listen; 0 = none.
+    `kafka`: broker settings by Kafka name. `cluster_enabled`: False = single node without a Raft listener. Without `seeds`, a node with an empty
+    data directory creates a cluster, which others can join later.
     """
 
     node_id: int
     data_dir: Path
     storage: StorageConfig
-    kafka_host: str = "0.0.0.0"
-    kafka_port: int = 9092
-    kafka_tls: TlsConfig | None = None
-    shared_port: int = 0
+    listeners: tuple[ListenerConfig, ...] = (PLAIN_LISTENER,)
+    """Either Kafka's named listeners, or one without a name. At least one is open."""
+    advertised_host: str = key(Kind.TEXT, "", "Host for clients; unset: the host of the Raft address; on a single machine, the one that they used.")
+    kafka_setup: bool = key(Kind.BOOL, False, "Obey Kafka's listeners, ids, log.dirs and authorizer; unset: see docs/guides/kafka-setup.md.")
+    log: str = key(Kind.LEVELS, "info", "Log level, or target=level pairs separated by commas.", env=("RUST_LOG",))
+    log_format: str = key(Kind.TEXT, "text", "Format of log lines.", choices=("text", "json"))
+    log_timestamps: bool = key(Kind.BOOL, True, "Begin text log lines with the time in UTC; never under journald, which adds its own.")
+    cpu_profile: bool = key(Kind.BOOL, False, "Profile the CPU from the start of the node; see docs/operations/profiling.md.")
     admin: AdminConfig = field(default_factory=AdminConfig)
     raft_host: str = "0.0.0.0"
     raft_port: int = 9093
-    advertised_host: str = ""
-    advertised_port: int = 0  # 0: the port that is bound
     advertised_raft_address: str = ""
     cluster_enabled: bool = False
     seeds: tuple[Seed, ...] = ()
     raft: RaftConfig = field(default_factory=RaftConfig)
     network: NetworkConfig = field(default_factory=NetworkConfig)
     kafka: Mapping[str, str] = field(default_factory=dict, repr=False)
-    cpu_profile: bool = False
     audit: AuditConfig = field(default_factory=AuditConfig)
-    listeners: tuple[ListenerConfig, ...] = ()
-    """Kafka's `listeners`, if they act. `kafka_host` and `kafka_port` are then those of the first open one."""
     issuer: Issuer | None = None
     """Of bearer tokens, from the settings without a listener's prefix."""
+    workers: WorkersConfig = field(default_factory=WorkersConfig)
+    worker: int | None = None
+    """The number of this worker, if a supervisor has started the process."""
+    source: tuple[str, dict[str, Value]] | None = field(default=None, repr=False, compare=False)
+    """If the default file was read: its text, and the keys that any source has set. A worker then notices keys that are added later."""
 
     @property
     def open_listeners(self) -> tuple[ListenerConfig, ...]:
-        """Never empty."""
-        if self.listeners:
-            return tuple(one for one in self.listeners if not one.closed)
-        short = ListenerConfig("", self.kafka_host, self.kafka_port, self.advertised_host, self.advertised_port, self.shared_port, self.kafka_tls)
-        return (short if self.issuer is None else replace(short, mechanisms=("OAUTHBEARER",), issuer=self.issuer),)
+        return tuple(one for one in self.listeners if not one.closed)
+
+    @property
+    def kafka_host(self) -> str:
+        return self.open_listeners[0].host
+
+    @property
+    def kafka_port(self) -> int:
+        return self.open_listeners[0].port
 
     @property
     def admin_host(self) -> str:

@@ -266,7 +266,7 @@ def config_print(
     kafka_setting: KafkaSettingFlag = None,
 ) -> None:
     """Print the effective configuration as TOML."""
-    from cli.render import toml_lines
+    from cli.config.render import toml_lines
 
     settings = _settings(config, {}, extra, kafka_setting)
     _warn(settings)

@@ -19,8 +19,8 @@ from typing import BinaryIO
 
 import chronik
 from cli.config import ConfigError
+from cli.config.keys import KEYS
 from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
-from cli.keys import KEYS
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
 from cli.testing.ports import Reservation
 

@@ -72,6 +72,11 @@ def _run(arguments: Sequence[str]) -> int:
 
         logs.configure("warn")
         return process.run()
+    if list(arguments) == ["start", "--as-worker"]:
+        from cli.config.handover import from_variables
+        from cli.start import run_resolved
+
+        return run_resolved(from_variables(os.environ))
     simple = parse_simple_start(arguments)
     if simple is not None:
         from cli.config import find_file, load

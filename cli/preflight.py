@@ -44,11 +44,11 @@ def _check_data(settings: Settings, config: NodeConfig) -> None:
         settings.warnings.append(f"user id {os.getuid()} cannot write to {place}, so the node starts only as another user; check again as that user")
         return
     check_directory(config.data_dir)
-    if has_workers(settings, config):
+    if has_workers(config):
         from cli import workers  # slow to import
 
-        number = max(workers.count(settings), settings.number("workers.min"), with_data(config.data_dir))
-        workers.plans(settings, number)
-        workers.options(settings)
-        workers.check_memory(settings, number)
+        number = max(workers.count(config), config.workers.min, with_data(config.data_dir))
+        workers.plans(config, number)
+        workers.check_limits(config)
+        workers.check_memory(config, number)
         check_volume(config.data_dir, number)

@@ -10,7 +10,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -21,8 +21,8 @@ from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import running
-from cli import file_modes, kafka_directories, logs
-from cli.config import Settings, node_config
+from cli import file_modes, logs
+from cli.config import Settings, kafka_directories, node_config
 from cli.exits import Exit, StartError, check_port, explain
 from cli.worker_directories import with_data
 from wal.settings import WalSettings
@@ -32,29 +32,31 @@ RunNode = Callable[..., Coroutine[Any, Any, int]]
 
 
 def run(settings: Settings, run_node: RunNode | None = None) -> int:
+    return run_resolved(node_config(settings), () if settings.in_worker else settings.warnings, run_node)
+
+
+def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: RunNode | None = None) -> int:
     """Run the node until it stops; returns the exit code. Errors that the user can solve are logged as one line.
 
     `run_node` replaces `broker.node.node.run_node` in tests.
     """
-    logs.configure(settings.text("log"), settings.text("log_format"), settings.values["log_timestamps"] is True, worker=_worker(settings))
+    logs.configure(config.log, config.log_format, config.log_timestamps, worker=-1 if config.worker is None else config.worker)
     log = logs.logger(logs.SERVER)
-    if _worker(settings) < 0:  # the supervisor logs them for its workers
-        for warning in settings.warnings:
-            log.warning("%s", warning)
+    for warning in warnings:
+        log.warning("%s", warning)
     log.info("Hot modules run %s", running())
     try:
         interpreter.pause_collector()
         interpreter.switch_threads_after()
         follows = _follow_parent()
-        config = node_config(settings)
         file_modes.restrict_new_files()
         check_not_kafkas(config.data_dir)
-        on_ready = _remember_setup(settings, config)
+        on_ready = _remember_setup(config)
         _start_audit_log(config)
-        if has_workers(settings, config):
+        if has_workers(config):
             from cli import workers  # slow to import
 
-            return workers.run(settings, on_ready, follows)
+            return workers.run(config, on_ready, follows)
         allocator.tune(os.environ, _budget_bytes(config))
         prepare_directory(config)
         check_ports(config)
@@ -79,14 +81,14 @@ def run(settings: Settings, run_node: RunNode | None = None) -> int:
         audit.stop()
 
 
-def _remember_setup(settings: Settings, config: NodeConfig) -> Callable[[], None]:
+def _remember_setup(config: NodeConfig) -> Callable[[], None]:
     """Returns what to call when the node is ready. Only then a node with data is marked, so a start that fails leaves it as it was.
 
     A new node is marked before it has data: after a crash in between, it would ignore its variables.
     """
-    if _worker(settings) >= 0:
+    if config.worker is not None:
         return notify_ready
-    directory, obeys = config.data_dir, settings.values["kafka_setup"]
+    directory, obeys = config.data_dir, config.kafka_setup
     if not kafka_directories.has_data(directory):
         prepare_directory(config)
         if obeys:
@@ -119,22 +121,20 @@ def _budget_bytes(config: NodeConfig) -> int:
 
 
 def _start_again() -> NoReturn:
-    """Replace this process by a new one with the same id and command line. It reads the configuration again, and runs a newly installed version."""
+    """Replace this process by a new one with the same id and command line. It runs a newly installed version.
+
+    A node reads its configuration again. A worker keeps that of its supervisor.
+    """
     logs.logger(logs.SERVER).info("Stopped; starting again")
     audit.stop()
     os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
 
 
-def _worker(settings: Settings) -> int:
-    """Number of this worker, -1 if the node has only this process."""
-    return settings.number("cluster.worker") if settings.number("shared_port") else -1
-
-
-def has_workers(settings: Settings, config: NodeConfig) -> bool:
+def has_workers(config: NodeConfig) -> bool:
     """Whether this process is the supervisor of several workers. Workers with data run even if the configuration no longer has them, because
     partitions have replicas there."""
-    several = settings.text("workers.count") != "1" or max(settings.number("workers.min"), settings.number("workers.max")) > 1
-    return _worker(settings) < 0 and (several or with_data(config.data_dir) > 1)
+    several = config.workers.count != "1" or max(config.workers.min, config.workers.max) > 1
+    return config.worker is None and (several or with_data(config.data_dir) > 1)
 
 
 def prepare_directory(config: NodeConfig) -> None:
@@ -217,7 +217,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[
 
     def stop(name: str) -> None:
         nonlocal stopping
-        if stopping and config.shared_port:
+        if stopping and config.worker is not None:
             return  # a worker gets SIGTERM from both systemd and its supervisor, which kills it if it takes too long
         if stopping:
             os._exit(Exit.INTERRUPTED)

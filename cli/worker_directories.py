@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from broker.config import WORKERS_MAX
 from cli.exits import Exit, StartError
-from cli.keys import WORKERS_MAX
 
 
 def directory(data_dir: Path, number: int) -> Path:

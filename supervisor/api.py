@@ -42,7 +42,7 @@ class _Security:
 
     async def ask(self) -> bool | None:
         """As `ClusterView.secured`. While no worker knows, a cluster that was secured stays so."""
-        seconds = self._supervisor.options.limits.answer_s
+        seconds = self._supervisor.config.health_check_timeout_ms / 1000
         answers = await asyncio.gather(*(worker.channel.probe(REPORT, seconds) for worker in self._supervisor.workers if worker.listens))
         known = {one.json().get("secured") for one in answers} - {None}
         if not known:
@@ -62,7 +62,7 @@ def create_app(supervisor: Supervisor, config: AdminConfig, local: LocalToken | 
     @shared
     async def scrape() -> bytes:
         workers = [worker for worker in supervisor.workers if worker.listens]
-        seconds = supervisor.options.limits.answer_s  # a worker that hangs must not make the whole scrape fail
+        seconds = supervisor.config.health_check_timeout_ms / 1000  # a worker that hangs must not make the whole scrape fail
         found = await asyncio.gather(*(worker.channel.ask("/metrics", timeout_s=seconds) for worker in workers))
         texts = [(worker.plan.number, one.body) for worker, one in zip(workers, found, strict=True) if one.status == 200]
         return ("".join(text_lines(tuple(families(supervisor)))) + merge_metrics(texts)).encode()

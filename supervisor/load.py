@@ -9,6 +9,8 @@ from itertools import pairwise
 
 import msgspec
 
+from broker.config import WorkersConfig
+
 PERIOD_S, PERIODS = 600.0, 6
 GROWTH_SHARE = 0.1
 REFUSED_S = 3600.0
@@ -63,23 +65,6 @@ class Meter:
 
 
 @dataclass(frozen=True, slots=True)
-class ScalingRules:
-    """`most`: 0 = the number is changed by operators only. `high`, `low`: average CPU use, as a share of a core. `response_s`, `queue`: 0 = ignored.
-    `checks`, `checks_down`: health checks in a row. `pause_s`: after a change, because moved partitions need a while to spread the load."""
-
-    least: int = 1
-    most: int = 0
-    high: float = 0.8
-    low: float = 0.3
-    response_s: float = 1.0
-    queue: int = 50
-    checks: int = 3
-    checks_down: int = 3
-    pause_s: float = 300.0
-    cores: float = float("inf")
-
-
-@dataclass(frozen=True, slots=True)
 class Decision:
     workers: int
     reason: str
@@ -88,8 +73,8 @@ class Decision:
 class Scaling:
     """Adds a worker when one average is above its threshold. Removes one when CPU use is low, and the others would stay below all thresholds."""
 
-    def __init__(self, rules: ScalingRules) -> None:
-        self._rules = rules
+    def __init__(self, config: WorkersConfig, cores: float = float("inf")) -> None:
+        self._config, self._cores = config, cores
         self._needed = 0
         """Minimum number of workers: the cluster has refused to do without another one."""
         self._direction = self._checks = 0
@@ -97,18 +82,18 @@ class Scaling:
 
     def decide(self, now_s: float, loads: Sequence[Load]) -> Decision | None:
         """Call it after each health check, with the load of each worker since the last one."""
-        rules, count = self._rules, len(loads)
+        config, count = self._config, len(loads)
         if now_s >= self._needed_until_s:
             self._needed = 0
         used = sum(load.cpu for load in loads)
-        direction = 0
+        direction, idle = 0, used < config.scale_down_percent / 100 * count
         if reason := self._overload(loads, count):
-            direction = int(count < rules.most and used < CORES_FULL * rules.cores)
-        elif rules.most and count > max(rules.least, self._needed) and used < rules.low * count and not self._overload(loads, count - 1):
-            direction, reason = -1, f"they used {used / count:.0%} of a core on average, less than {rules.low:.0%}"
+            direction = int(count < config.max and used < CORES_FULL * self._cores)
+        elif config.max and count > max(config.min, self._needed) and idle and not self._overload(loads, count - 1):
+            direction, reason = -1, f"they used {used / count:.0%} of a core on average, less than {config.scale_down_percent}%"
         self._checks = self._checks + 1 if direction == self._direction else 1
         self._direction = direction
-        if not direction or self._checks < (rules.checks if direction > 0 else rules.checks_down) or now_s < self._quiet_until_s:
+        if not direction or self._checks < (config.scale_checks if direction > 0 else config.scale_down_checks) or now_s < self._quiet_until_s:
             return None
         decision = Decision(count + direction, f"{reason}, in {self._checks} checks")
         self.pause(now_s)
@@ -116,18 +101,18 @@ class Scaling:
 
     def _overload(self, loads: Sequence[Load], count: int) -> str:
         """The threshold that `count` workers exceed when they share `loads`; "" if none."""
-        rules = self._rules
-        if (cpu := sum(load.cpu for load in loads) / count) > rules.high:
-            return f"they used {cpu:.0%} of a core on average, more than {rules.high:.0%}"
-        if 0 < rules.response_s < (seconds := sum(load.response_s for load in loads) / count):
-            return f"their response time was {seconds * 1000:.0f} ms on average, more than {rules.response_s * 1000:.0f} ms"
-        if 0 < rules.queue < (queue := sum(load.queue for load in loads) / count):
-            return f"their queue length was {queue:.0f} requests on average, more than {rules.queue}"
+        config = self._config
+        if (cpu := sum(load.cpu for load in loads) / count) > config.scale_up_percent / 100:
+            return f"they used {cpu:.0%} of a core on average, more than {config.scale_up_percent}%"
+        if 0 < config.scale_up_response_ms / 1000 < (seconds := sum(load.response_s for load in loads) / count):
+            return f"their response time was {seconds * 1000:.0f} ms on average, more than {config.scale_up_response_ms} ms"
+        if 0 < config.scale_up_queue_length < (queue := sum(load.queue for load in loads) / count):
+            return f"their queue length was {queue:.0f} requests on average, more than {config.scale_up_queue_length}"
         return ""
 
     def pause(self, now_s: float) -> None:
         """Begin the cool-down, also after a change by an operator."""
-        self._quiet_until_s, self._checks = now_s + self._rules.pause_s, 0
+        self._quiet_until_s, self._checks = now_s + self._config.scale_pause_ms / 1000, 0
 
     def refused(self, now_s: float, workers: int) -> None:
         """The cluster needs so many workers of this machine. Do not try to remove one for a while: topics may be deleted by then."""

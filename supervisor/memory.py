@@ -6,20 +6,17 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from broker.config import WorkersConfig
+from broker.io.machine import memory_bytes
 from supervisor.load import Growth
 from supervisor.worker import Worker
 
 log = logging.getLogger("chronik_server")
 
 
-@dataclass(frozen=True, slots=True)
-class MemoryRules:
-    """`warning` and `critical` are shares of both limits."""
-
-    worker_bytes: int = 1 << 30
-    total_bytes: int = 1 << 62
-    warning: float = 0.75
-    critical: float = 0.9
+def total_memory(config: WorkersConfig) -> int:
+    """Bytes for all workers together."""
+    return min(config.memory_limit_total or memory_bytes(), memory_bytes())
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,28 +29,29 @@ class Excess:
 
 
 class MemoryGuard:
-    def __init__(self, rules: MemoryRules) -> None:
-        self._rules = rules
+    def __init__(self, config: WorkersConfig) -> None:
+        self._config = config
+        self.total_bytes = total_memory(config)
         self._growth: dict[int, Growth] = {}
         self._warned: set[str] = set()
 
     def check(self, now_s: float, workers: Sequence[Worker]) -> Excess | None:
         """Call it after each health check. A warning is logged once, when its threshold is crossed."""
-        rules = self._rules
+        config = self._config
         used = {worker: worker.memory_bytes for worker in workers if worker.pid}
-        self._growth = {worker.pid: self._growth.get(worker.pid) or Growth(rules.worker_bytes) for worker in used}
+        self._growth = {worker.pid: self._growth.get(worker.pid) or Growth(config.memory_limit) for worker in used}
         for worker, size in used.items():
             if text := self._growth[worker.pid].add(now_s, size):
                 log.warning("%s may have a memory leak: %s; see `kraft-ctl memory-stats`", worker.name, text)
-        uses = [(f"{worker.name} uses", size, rules.worker_bytes, "workers.memory_limit") for worker, size in used.items()]
-        uses.append(("all workers use", sum(used.values()), rules.total_bytes, "workers.memory_limit_total"))
+        uses = [(f"{worker.name} uses", size, config.memory_limit, "workers.memory_limit") for worker, size in used.items()]
+        uses.append(("all workers use", sum(used.values()), self.total_bytes, "workers.memory_limit_total"))
         high = {
             who: (size / limit, f"{who} {size >> 20} MB of memory, {size / limit:.0%} of {key} ({limit >> 20} MB)")
             for who, size, limit, key in uses
-            if size > limit * rules.warning
+            if size > limit * config.memory_warning_percent / 100
         }
         for who in sorted(high.keys() - self._warned):
-            log.warning("%s; a restart follows at %.0f%%", high[who][1], rules.critical * 100)
+            log.warning("%s; a restart follows at %.0f%%", high[who][1], config.memory_critical_percent)
         self._warned = set(high)
         share, reason = max(high.values(), default=(0.0, ""))
-        return Excess(max(used, key=used.__getitem__), reason, share > 1) if share > rules.critical else None
+        return Excess(max(used, key=used.__getitem__), reason, share > 1) if share > config.memory_critical_percent / 100 else None

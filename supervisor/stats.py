@@ -15,7 +15,7 @@ from supervisor.worker import Worker
 
 def stats(supervisor: Supervisor) -> dict[str, Any]:
     """Times are in milliseconds."""
-    workers, totals, options = supervisor.workers, supervisor.totals(), supervisor.options
+    workers, totals, config = supervisor.workers, supervisor.totals(), supervisor.config
     return {
         "master": {
             "pid": os.getpid(),
@@ -28,8 +28,8 @@ def stats(supervisor: Supervisor) -> dict[str, Any]:
         "cluster": {
             "numWorkers": len(workers),
             "activeWorkers": sum(worker.pid > 0 for worker in workers),
-            "minWorkers": options.scaling.least,
-            "maxWorkers": options.scaling.most or len(workers),
+            "minWorkers": config.min,
+            "maxWorkers": config.max or len(workers),
             "healthyWorkers": sum(worker.ready.is_set() for worker in workers),
             "change": supervisor.change or None,
             "lastScalingAction": supervisor.events.last.get("scaled"),
@@ -67,20 +67,20 @@ def _worker(worker: Worker) -> dict[str, Any]:
 
 def families(supervisor: Supervisor) -> Iterator[Family]:
     """Metrics that a worker cannot export, because it may be down."""
-    workers, memory = supervisor.workers, supervisor.options.memory
+    workers = supervisor.workers
 
     def each(name: str, text: str, value: Callable[[Worker], float]) -> Family:
         kind = COUNTER if name.endswith("_total") else GAUGE
         return Family(name, kind, text, tuple(Sample({"worker": str(one.plan.number)}, value(one)) for one in workers))
 
     yield gauge("chronik_workers", "Workers of this machine.", len(workers))
-    yield gauge("chronik_workers_memory_limit_bytes", "Limit of all workers together.", memory.total_bytes)
+    yield gauge("chronik_workers_memory_limit_bytes", "Limit of all workers together.", supervisor.memory.total_bytes)
     yield counter("chronik_supervisor_cpu_seconds_total", "CPU time of the supervisor.", time.process_time())
     yield each("chronik_worker_up", "1 while the worker serves clients.", lambda one: one.ready.is_set())
     yield each("chronik_worker_restarts_total", "Starts after the first one.", lambda one: one.restarts)
     yield each("chronik_worker_crashes_total", "Exits that nobody has asked for.", lambda one: one.crashes)
     yield each("chronik_worker_memory_bytes", "Resident memory.", lambda one: one.memory_bytes)
-    yield each("chronik_worker_memory_limit_bytes", "Limit of the resident memory.", lambda _: memory.worker_bytes)
+    yield each("chronik_worker_memory_limit_bytes", "Limit of the resident memory.", lambda _: supervisor.config.memory_limit)
     yield each("chronik_worker_cpu_ratio", "Share of a core, between the last two health checks.", lambda one: one.meter.load.cpu)
     yield each("chronik_worker_response_seconds", "Average time of a Produce request.", lambda one: one.meter.load.response_s)
     yield each("chronik_worker_queue_length", "Average number of waiting Produce requests.", lambda one: one.meter.load.queue)

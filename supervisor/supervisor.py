@@ -10,43 +10,34 @@ import logging
 import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
+from broker.config import WorkersConfig
+from broker.io.machine import cores
 from supervisor.cluster import ChangeError, Cluster
 from supervisor.events import Events
-from supervisor.load import Scaling, ScalingRules
-from supervisor.memory import Excess, MemoryGuard, MemoryRules
+from supervisor.load import Scaling
+from supervisor.memory import Excess, MemoryGuard
 from supervisor.process import WorkerPlan, remove_files
-from supervisor.worker import ExitCodes, Limits, Worker
+from supervisor.worker import ExitCodes, Worker
 
 log = logging.getLogger("chronik_server")
+
+WAIT_S = 300.0
+"""How long a change waits for a healthy cluster or a ready worker."""
 
 PlanMore = Callable[[int, int], Sequence[WorkerPlan]]
 """Plans of the workers from the first number to below the second. Raises ChangeError if the machine lacks memory or ports for them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Options:
-    """`wait_s`: how long a change waits for a healthy cluster or a ready worker. `move_s`: for moves of partitions."""
-
-    limits: Limits = field(default_factory=Limits)
-    memory: MemoryRules = field(default_factory=MemoryRules)
-    scaling: ScalingRules = field(default_factory=ScalingRules)
-    check_s: float = 30.0
-    heartbeat_s: float = 30.0
-    log_stats: bool = False
-    wait_s: float = 300.0
-    move_s: float = 21_600.0
-
-
 class Supervisor:
     """Invariant: `workers` are in the order of their numbers, without gaps. One task at a time changes them; `change` describes it, else is ""."""
 
-    def __init__(self, plans: Sequence[WorkerPlan], options: Options, exits: ExitCodes, plan_more: PlanMore) -> None:
+    def __init__(self, plans: Sequence[WorkerPlan], config: WorkersConfig, exits: ExitCodes, plan_more: PlanMore) -> None:
         self.events = Events()
-        self.workers = [Worker(one, options.limits, exits, self.events) for one in plans]
-        self.options = options
+        self.workers = [Worker(one, config, exits, self.events) for one in plans]
+        self.config = config
+        self.memory = MemoryGuard(config)
         self.change = ""
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
@@ -56,8 +47,8 @@ class Supervisor:
         self._runs: dict[Worker, asyncio.Task[None]] = {}
         self._error: BaseException | None = None
         self._exit_code = 0
-        self._cluster = Cluster(self.workers, options.wait_s, options.move_s)
-        self._scaling = Scaling(options.scaling)
+        self._cluster = Cluster(self.workers, WAIT_S, config.scale_timeout_ms / 1000)
+        self._scaling = Scaling(config, cores())
         self._removed: Counter[str] = Counter()
 
     @property
@@ -110,7 +101,7 @@ class Supervisor:
     async def _report_ready(self, on_ready: Callable[[], None]) -> None:
         """Workers that stay down are not waited for. If no worker can start, the supervisor ends with their exit code."""
         while waiting := [worker for worker in self.workers if not worker.ready.is_set() and not worker.failed]:
-            await waiting[0].wait_ready(self.options.wait_s)
+            await waiting[0].wait_ready(WAIT_S)
         if all(worker.failed for worker in self.workers):
             self._exit_code = self.workers[0].exit_code or 1
             self.stop()
@@ -160,11 +151,11 @@ class Supervisor:
     def begin_scaling(self, number: int, reason: str) -> None:
         """Start or remove workers until there are `number`. Raises ChangeError."""
         self._check_idle()
-        rules, before = self.options.scaling, len(self.workers)
-        if number < rules.least:
-            raise ChangeError("limit", f"{number} workers are fewer than workers.min ({rules.least})")
-        if rules.most and number > max(rules.most, before):
-            raise ChangeError("limit", f"{number} workers are more than workers.max ({rules.most})")
+        config, before = self.config, len(self.workers)
+        if number < config.min:
+            raise ChangeError("limit", f"{number} workers are fewer than workers.min ({config.min})")
+        if config.max and number > max(config.max, before):
+            raise ChangeError("limit", f"{number} workers are more than workers.max ({config.max})")
         plans = self._plan_more(before, number) if number > before else ()
 
         async def scale() -> None:
@@ -178,7 +169,7 @@ class Supervisor:
 
     async def _add(self, plans: Sequence[WorkerPlan]) -> None:
         for plan in plans:
-            worker = Worker(plan, self.options.limits, self._exits, self.events)
+            worker = Worker(plan, self.config, self._exits, self.events)
             self.workers.append(worker)
             self._runs[worker] = self._spawn(worker.run())
             await self._wait_ready(worker)
@@ -206,7 +197,7 @@ class Supervisor:
         log.info("%s removed; %d workers remain", worker.name, len(self.workers))
 
     async def _wait_ready(self, worker: Worker) -> None:
-        if not await worker.wait_ready(self.options.wait_s):
+        if not await worker.wait_ready(WAIT_S):
             raise ChangeError("not_ready", worker.failed or f"{worker.name} has not become ready; see its lines in the log")
 
     async def _restart_all(self) -> None:
@@ -239,11 +230,10 @@ class Supervisor:
 
     async def _watch(self) -> None:
         """Check health, memory and load. Never returns."""
-        memory = MemoryGuard(self.options.memory)
         while True:
-            await asyncio.sleep(self.options.check_s)
+            await asyncio.sleep(self.config.health_check_interval_ms / 1000)
             await asyncio.gather(*(worker.check() for worker in self.workers))
-            self._react(memory.check(self._now(), self.workers))
+            self._react(self.memory.check(self._now(), self.workers))
 
     def _react(self, excess: Excess | None) -> None:
         loads = [worker.meter.measure() for worker in self.workers]
@@ -259,9 +249,9 @@ class Supervisor:
 
     async def _heartbeats(self) -> None:
         while True:
-            await asyncio.sleep(self.options.heartbeat_s)
+            await asyncio.sleep(self.config.heartbeat_interval_ms / 1000)
             await asyncio.gather(*(worker.heartbeat() for worker in self.workers))
-            if self.options.log_stats:
+            if self.config.log_stats:
                 totals, healthy = self.totals(), sum(worker.ready.is_set() for worker in self.workers)
                 text = "[Cluster Stats] { workers: %d, healthy: %d, requests: %d, restarts: %d, crashes: %d }"
                 log.info(text, len(self.workers), healthy, totals["requests"], totals["restarts"], totals["crashes"])

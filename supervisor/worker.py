@@ -7,11 +7,12 @@ import logging
 import signal
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import msgspec
 
 from admin_api.local import CONNECTION, Answer, MessageLimits
+from broker.config import WorkersConfig
 from supervisor.channel import Channel
 from supervisor.events import Events, Kind, timestamp
 from supervisor.load import Meter, Report
@@ -28,21 +29,6 @@ LEAVING_S = 3.0
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
-    restart_s: float = 5.0
-    """Pause after the first crash; it doubles with each further one."""
-    crashes: int = 10
-    """After so many crashes in CRASHES_WINDOW_S a worker stays down, until an operator restarts it."""
-    stop_s: float = 30.0
-    answer_s: float = 5.0
-    misses: int = 2
-    """A worker that does not answer so many health checks in a row, each within `answer_s`, is killed."""
-    grace_s: float = 120.0
-    """Health checks begin when a process is ready, or after this time."""
-    messages: MessageLimits = field(default_factory=MessageLimits)
-
-
-@dataclass(frozen=True, slots=True)
 class ExitCodes:
     """`final`: codes that need a person. After a failed fsync, a restart could hide lost data (docs/adr/0005-fsync-failure.md)."""
 
@@ -56,24 +42,26 @@ class Worker:
     `failed`: why it stays down. `leaving`: its broker is being removed from the cluster. `secured`: as it has last known it.
     """
 
-    def __init__(self, plan: WorkerPlan, limits: Limits, exits: ExitCodes, events: Events) -> None:
+    def __init__(self, plan: WorkerPlan, config: WorkersConfig, exits: ExitCodes, events: Events) -> None:
         self.plan = plan
         self.name = f"worker {plan.number}"
         self.ready = asyncio.Event()
-        self.channel = Channel(self.name, plan.socket, limits.messages)
+        self.channel = Channel(
+            self.name, plan.socket, MessageLimits(config.ipc_timeout_ms / 1000, config.ipc_max_message_size, config.ipc_compression)
+        )
         self.meter = Meter()
         self.restarts = self.crashes = 0
         self.checked: str | None = None
         self.failed = ""
         self.exit_code: int | None = None
         self.leaving = self.secured = False
-        self._limits, self._exits, self._events = limits, exits, events
+        self._config, self._exits, self._events = config, exits, events
         self._process: WorkerProcess | None = None
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
         self._recent: deque[float] = deque()
         self._misses = 0
-        self._grace_s = limits.grace_s
+        self._grace_s = config.grace_period_ms / 1000
         self._starting = self._wanted = True
         self._stopping = False
         self._wake = asyncio.Event()
@@ -150,7 +138,7 @@ class Worker:
         self._begin_grace()
         while not process.ended.is_set():
             if not self.ready.is_set():
-                self._note(process, await self.channel.probe(REPORT, self._limits.answer_s))
+                self._note(process, await self.channel.probe(REPORT, self._config.health_check_timeout_ms / 1000))
             await _wait(process.ended, POLL_S_MAX if self.ready.is_set() else min(POLL_S + self.uptime_s / 10, POLL_S_MAX))
         code = self.exit_code = process.exit_code
         reason = self._exits.describe(code) if code is not None else "exit code unknown: another supervisor had started it"
@@ -174,7 +162,7 @@ class Worker:
             return
         self.ready.set()
         if self._starting:
-            self._starting, self._grace_s = False, self._limits.grace_s
+            self._starting, self._grace_s = False, self._config.grace_period_ms / 1000
             self._event("ready", f"{self.name} ready after {self.uptime_s:.1f} s (broker {self.plan.broker_id}, port {self.plan.kafka_port})")
 
     async def _pause_after_crash(self, reason: str) -> None:
@@ -186,8 +174,9 @@ class Worker:
         self._recent.append(now)
         # The process of an earlier supervisor may have locked the directory first. It is taken over next.
         final = self.exit_code in self._exits.final and not running_pid(self.plan)
-        if not final and len(self._recent) < self._limits.crashes:
-            seconds = min(self._limits.restart_s * 2 ** (len(self._recent) - 1), max(RESTART_S_MAX, self._limits.restart_s))
+        if not final and len(self._recent) < self._config.max_crashes:
+            first_s = self._config.restart_delay_ms / 1000
+            seconds = min(first_s * 2 ** (len(self._recent) - 1), max(RESTART_S_MAX, first_s))
             self._event("error", f"{reason}; starting it again in {seconds:.0f} s")
             await _wait(self._wake, seconds)
             return
@@ -207,7 +196,7 @@ class Worker:
         process = self._process
         if process is None or self._stopping or (self._starting and self.uptime_s < self._grace_s):
             return
-        answer = await self.channel.ask(REPORT, timeout_s=self._limits.answer_s)
+        answer = await self.channel.ask(REPORT, timeout_s=self._config.health_check_timeout_ms / 1000)
         self._note(process, answer)
         if answer.status or process.ended.is_set() or self.status == "stopping":
             self._misses = 0
@@ -219,7 +208,7 @@ class Worker:
     def _missed(self, process: WorkerProcess) -> None:
         self._misses += 1
         log.warning("%s (pid %d) did not answer a health check, %d in a row", self.name, process.pid, self._misses)
-        if self._misses < self._limits.misses:
+        if self._misses < self._config.health_check_max_failures:
             return
         text = f"{self.name} (pid {process.pid}) hangs; killing it"
         if self._starting:
@@ -243,8 +232,8 @@ class Worker:
         if process is not None:
             self._stopping = True
             self.ready.clear()
-            if not await process.stop(self._limits.stop_s):
-                log.warning("%s (pid %d) did not stop within %.0f s and was killed", self.name, process.pid, self._limits.stop_s)
+            if not await process.stop(self._config.shutdown_timeout_ms / 1000):
+                log.warning("%s (pid %d) did not stop within %.0f s and was killed", self.name, process.pid, self._config.shutdown_timeout_ms / 1000)
 
     async def stop(self) -> None:
         """Stop the process for good; `run` returns."""

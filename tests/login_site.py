@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 from broker.security.jaas import PLAIN_MODULE
-from cli.config_sources import own_variable
+from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
 from tests.integration.test_security import kraft_ctl
 from tests.issuer import LocalIssuer

@@ -23,7 +23,7 @@ _LOGINS = "sasl.enabled.mechanisms"
 
 def static_settings(config: NodeConfig) -> StaticSettings:
     """All broker settings, typed, with defaults and with the values that the node's configuration determines."""
-    settings = broker_settings(config.kafka)
+    settings, first = broker_settings(config.kafka), config.listeners[0]
     for name in ("broker.id", "node.id"):
         settings.configure(name, config.node_id)
     for name in ("log.dir", "log.dirs"):
@@ -36,12 +36,12 @@ def static_settings(config: NodeConfig) -> StaticSettings:
     advertised = (f"{name}://{join_address(one.advertised_host, one.advertised_port or one.port)}" for name, one in named.items())
     settings.configure("advertised.listeners", tuple(advertised))
     for name in settings.configured:  # DescribeConfigs must claim no protection that is missing
-        if name.endswith(".policy.class.name") or (not config.listeners and name.startswith(("ssl.", "listener.", "inter.broker.listener."))):
+        if name.endswith(".policy.class.name") or (not first.name and name.startswith(("ssl.", "listener.", "inter.broker.listener."))):
             settings[name] = BROKER_SETTINGS[name].default_value
     if config.network.tls is not None or "security.inter.broker.protocol" in settings.configured:
         settings.configure("security.inter.broker.protocol", "PLAINTEXT" if config.network.tls is None else "SSL")
-    if not config.listeners:
-        settings["ssl.client.auth"] = "required" if config.kafka_tls is not None and config.kafka_tls.checks_clients else "none"
+    if not first.name:
+        settings["ssl.client.auth"] = "required" if first.tls is not None and first.tls.checks_clients else "none"
     return settings
 
 

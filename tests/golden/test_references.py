@@ -7,9 +7,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from broker.config import Kind
 from broker.mirror.status import PartitionStatus, State
 from broker.node.health import kafka_exporter, metrics, mirrors
-from cli.keys import CEILINGS, KEYS, Kind
+from cli.config.keys import KEYS
 from supervisor import stats
 from tests.unit.node.test_status import node, run  # noqa: F401
 
@@ -44,7 +45,7 @@ def shown(key, value):
 def allowed(key):
     if key.kind not in (Kind.INT, Kind.SIZE, Kind.MS, Kind.SECONDS):
         return quoted(key.choices) or key.kind.value
-    high = CEILINGS.get(key.name, key.high)
+    high = key.ceiling or key.high
     return shown(key, key.low) + (" or more" if high == 2**63 - 1 else f" to {shown(key, high)}")
 
 

@@ -13,7 +13,7 @@ from confluent_kafka import Consumer, KafkaError, Producer
 
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from broker.security.jaas import PLAIN_MODULE
-from cli.config_sources import own_variable
+from cli.config.sources import own_variable
 from client.connection import Connection
 from client.errors import RefusedError
 from client.login import Access, Login

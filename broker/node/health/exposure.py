@@ -16,8 +16,7 @@ log = logging.getLogger("chronik_server")
 
 def restricts_clients(config: NodeConfig, settings: Mapping[str, object], image: MetadataImage) -> bool:
     """Whether Kafka clients need a login, a certificate or ACLs, on any listener."""
-    listeners = config.listeners or config.open_listeners
-    guarded = any(one.closed or one.mechanisms or (one.tls is not None and one.tls.checks_clients) for one in listeners)
+    guarded = any(one.closed or one.mechanisms or (one.tls is not None and one.tls.checks_clients) for one in config.listeners)
     return guarded or bool(settings.get("sasl.enabled.mechanisms")) or acls_are_enforced(image, config.kafka)
 
 

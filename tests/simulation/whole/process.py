@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from broker.config import NodeConfig, RaftConfig, Seed, StorageConfig
+from broker.config import ListenerConfig, NodeConfig, RaftConfig, Seed, StorageConfig
 from broker.io.environment import Environment
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
@@ -80,6 +80,7 @@ def config_of(node: int, seeds: tuple[int, ...], compacted: bool, budget_bytes: 
             log_cache_bytes=TINY.cache_bytes,
             write_once_bytes=256,
         ),
+        listeners=(ListenerConfig(advertised_host=f"node{node}"),),
         advertised_host=f"node{node}",
         advertised_raft_address=address_of(node),
         cluster_enabled=True,

@@ -11,7 +11,7 @@ from admin_api.access import Gate
 from admin_api.console import console_routes
 from broker.config import AdminConfig
 from cli.config import node_config
-from cli.settings import Settings
+from cli.config.settings import Settings
 
 CERTIFICATES = {"kafka_tls.cert_file": "node.pem", "kafka_tls.client_ca_file": "ca.pem"}
 

@@ -1,15 +1,17 @@
 """Configuration: precedence, origins, error messages, derived values."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.config import Seed, TlsConfig, single_node
 from broker.settings.live import static_settings
-from cli import config as config_module
-from cli.config import ConfigError, find_file, load, node_config, parse_seed, split_address
-from cli.keys import KEYS
-from cli.render import toml_lines
+from cli.config import ConfigError, find_file, load, node_config, resolve
+from cli.config.keys import KEYS
+from cli.config.render import toml_lines
+from cli.config.resolve import parse_seed, split_address
 from cli.sizes import size_text
 
 
@@ -31,7 +33,7 @@ def problems(flags=None, env=None, path=None, kafka=None):
 
 def test_defaults_configure_a_single_node(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(config_module, "SYSTEM_DATA_DIR", tmp_path / "nowhere" / "data")
+    monkeypatch.setattr(resolve, "SYSTEM_DATA_DIR", tmp_path / "nowhere" / "data")
     node = node_config(load({}, {}, None))
     assert (node.node_id, node.kafka_port, node.admin_port, node.raft_port) == (1, 9092, 8080, 9093)
     assert (node.cluster_enabled, node.seeds) == (False, ())
@@ -43,7 +45,7 @@ def test_defaults_configure_a_single_node(tmp_path, monkeypatch):
 
 def test_the_system_data_directory_is_used_if_writable(tmp_path, monkeypatch):
     (tmp_path / "chronik").mkdir()
-    monkeypatch.setattr(config_module, "SYSTEM_DATA_DIR", tmp_path / "chronik" / "data")
+    monkeypatch.setattr(resolve, "SYSTEM_DATA_DIR", tmp_path / "chronik" / "data")
     assert node_config(load({}, {}, None)).data_dir == tmp_path / "chronik" / "data"
 
 
@@ -158,7 +160,7 @@ def test_encryption_needs_all_its_files():
     assert "the Kafka port has no TLS" in problems({"kafka_tls.client_ca_file": "/x"})[0]
     files = {f"cluster.network.tls_{name}_file": f"/{name}" for name in ("cert", "key", "ca")}
     config = node_config(load({**files, "kafka_tls.cert_file": "/both"}, {}, None))
-    assert (config.network.tls, config.kafka_tls) == (TlsConfig("/cert", "/key", "/ca"), TlsConfig("/both"))
+    assert (config.network.tls, config.listeners[0].tls) == (TlsConfig("/cert", "/key", "/ca"), TlsConfig("/both"))
 
 
 def test_unsupported_storage_settings_are_reported(tmp_path):
@@ -207,7 +209,8 @@ def test_the_printed_configuration_can_be_loaded_again(write):
     first = load(given_flags, {}, None, {"num.partitions": "3"})
     path = write("\n".join(toml_lines(first, origin=True)))
     second = load({}, {}, path)
-    assert node_config(second) == node_config(first)
+    again = node_config(second)
+    assert replace(again, storage=replace(again.storage, given_snapshot_dir="")) == node_config(first)
     assert "kafka_port = 9092  # default" in path.read_text()
     assert '"num.partitions" = "3"  # flag' in path.read_text()
 

@@ -5,13 +5,14 @@ from pathlib import Path
 import pytest
 
 from broker.settings.live import static_settings
-from cli import config, kafka_directories, kafka_variables, workers
-from cli.config import ConfigError, load, node_config
+from cli import workers
+from cli.config import ConfigError, kafka_directories, kafka_variables, load, node_config, resolve
+from cli.config.handover import from_variables
+from cli.config.kafka_settings import is_kafka_setting
+from cli.config.keys import NODE_TLS_KEYS
+from cli.config.render import toml_lines
 from cli.dev import node_environment
-from cli.kafka_settings import is_kafka_setting
-from cli.keys import NODE_TLS_KEYS
 from cli.preflight import check_machine
-from cli.render import toml_lines
 
 NODE = "node.id=2\nlisteners=PLAINTEXT://:9092,CONTROLLER://:9193\ncontroller.listener.names=CONTROLLER\n"
 VOTERS = "controller.quorum.voters=1@a:9193,2@b:9193,3@c:9193\n"
@@ -22,7 +23,7 @@ MOVING = {"node.id": "7", "log.dirs": "other", "listeners": "PLAINTEXT://:7000",
 @pytest.fixture(autouse=True)
 def empty_machine(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(config, "SYSTEM_DATA_DIR", tmp_path / "no" / "system")
+    monkeypatch.setattr(resolve, "SYSTEM_DATA_DIR", tmp_path / "no" / "system")
 
 
 def read(text, env=None, flags=None, name="server.properties", encoding="utf-8"):
@@ -159,5 +160,5 @@ def test_secrets_are_not_shown(tmp_path, monkeypatch):
 def test_workers_have_their_own_ids_and_the_same_authorizer(monkeypatch, tmp_path):
     monkeypatch.setenv("KAFKA_LOG_DIRS", "logs")
     settings = read(NODE + VOTERS + "authorizer.class.name=StandardAuthorizer", {"KAFKA_LOG_DIRS": "logs"})
-    worker = node_config(load({}, workers.plans(settings, 2)[1].environment, None))
+    worker = from_variables(workers.plans(node_config(settings), 2)[1].environment)
     assert (worker.node_id, worker.data_dir, worker.kafka["authorizer.class.name"]) == (65_538, tmp_path / "logs-worker-1", "StandardAuthorizer")

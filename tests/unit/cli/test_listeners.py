@@ -16,6 +16,7 @@ from broker.settings.endpoints import Endpoint, parse_endpoints, settings_of
 from broker.settings.live import required_mechanisms, static_settings
 from cli import workers
 from cli.config import ConfigError, load, node_config
+from cli.config.handover import from_variables
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 
 TWO = {
@@ -118,8 +119,8 @@ def test_a_broker_in_the_short_form_belongs_to_the_first_listener():
 
 
 def test_each_worker_has_every_listener(tmp_path):
-    plan = workers.plans(loaded(TWO, data_dir=str(tmp_path)), 2)[1]
-    config = node_config(load({}, plan.environment, None))
+    plan = workers.plans(node_config(loaded(TWO, data_dir=str(tmp_path))), 2)[1]
+    config = from_variables(plan.environment)
     listeners = config.open_listeners
     assert (config.kafka_host, config.kafka_port) == ("127.0.0.1", 9195)
     assert [(one.shared_port, one.port, one.advertised_port) for one in listeners] == [(9092, 9195, 0), (9094, 10195, 20195)]

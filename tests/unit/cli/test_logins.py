@@ -10,6 +10,7 @@ from broker.settings.issuers import AUDIENCE, ISSUER, JWKS_URL, VALIDATOR
 from broker.settings.live import required_mechanisms, static_settings
 from cli import workers
 from cli.config import ConfigError, load, node_config
+from cli.config.handover import from_variables
 
 URL = "file:///keys.json"
 SHORT = {"oauth.jwks_url": URL, "oauth.issuer": "me", "oauth.audience": "a, b"}
@@ -57,7 +58,7 @@ def test_a_listener_that_could_not_check_tokens_is_closed(name, text):
 @pytest.mark.parametrize(("keys", "kafka"), [(SHORT, {}), ({"kafka_setup": True}, BEARER)])
 def test_workers_get_the_issuer(tmp_path, keys, kafka):
     settings = load(keys | {"data_dir": str(tmp_path)}, {}, None, kafka)
-    config = node_config(load({}, workers.plans(settings, 2)[1].environment, None))
+    config = from_variables(workers.plans(node_config(settings), 2)[1].environment)
     assert {(one.issuer, one.mechanisms) for one in config.open_listeners} == {(settings.issuer, ("OAUTHBEARER",))}
 
 

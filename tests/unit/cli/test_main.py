@@ -214,8 +214,8 @@ async def test_sigterm_shuts_the_node_down(settings):
     assert stopped == [1]
 
 
-@pytest.mark.parametrize(("shared_port", "expected"), [(0, [Exit.INTERRUPTED]), (9092, [])])
-async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker(settings, monkeypatch, shared_port, expected):
+@pytest.mark.parametrize(("worker", "expected"), [(None, [Exit.INTERRUPTED]), (0, [])])
+async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker(settings, monkeypatch, worker, expected):
     exits, handlers = [], {}
     monkeypatch.setattr(os, "_exit", exits.append)
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda number, handler, _: handlers.update({number: handler}))
@@ -224,7 +224,7 @@ async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker(settings, m
         for _ in range(2):
             handlers[signal.SIGTERM]("SIGTERM")
 
-    await start_module._supervise(replace(node_config(settings), shared_port=shared_port), run_node, notify_ready)
+    await start_module._supervise(replace(node_config(settings), worker=worker), run_node, notify_ready)
     assert exits == expected
 
 

@@ -10,7 +10,8 @@ from broker.io.pem import read_pem
 from broker.settings import BROKER_SETTINGS
 from cli import workers
 from cli.config import ConfigError, find_file, load, node_config
-from cli.kafka_settings import is_kafka_setting
+from cli.config.handover import from_variables
+from cli.config.kafka_settings import is_kafka_setting
 from cli.preflight import check_machine
 from tests.certificates import make_authority, make_certificate
 
@@ -29,7 +30,7 @@ def load_file(text, encoding="utf-8", env=None):
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_from_windows_is_read(encoding):
     settings = load_file("kafka_port = 7\r\n[workers]\r\ncount = 2\r\n", encoding)
-    assert (settings.number("kafka_port"), workers.count(settings)) == (7, 2)
+    assert (settings.number("kafka_port"), workers.count(node_config(settings))) == (7, 2)
 
 
 @pytest.mark.parametrize(
@@ -98,7 +99,7 @@ def test_a_token_that_cannot_be_sent_stays_set_and_secret(token):
 def test_clients_get_only_a_host_as_the_host(text, expected):
     settings = load({"advertised_host": text}, {}, None)
     config = node_config(settings)
-    assert (config.advertised_host, config.advertised_port, len(settings.warnings)) == expected
+    assert (config.advertised_host, config.listeners[0].advertised_port, len(settings.warnings)) == expected
 
 
 @pytest.mark.parametrize(("text", "meant"), [("~/data", "home/data"), ("$HOME/data", "home/data"), ("data\r", "data")])
@@ -110,7 +111,7 @@ def test_a_node_and_its_workers_stay_with_their_data(text, meant, tmp_path):
     settings = load(flags, {}, None)
     assert node_config(settings).data_dir == tmp_path / text
     assert ["taken literally" in line for line in settings.warnings] == [True]
-    found = [node_config(load({}, plan.environment, None)).data_dir for plan in workers.plans(settings, 2)]
+    found = [from_variables(plan.environment).data_dir for plan in workers.plans(node_config(settings), 2)]
     assert found == [tmp_path / text, tmp_path / f"{text}-worker-1"]
     Path(text, "wal").rmdir()
     assert node_config(load(flags, {}, None)).data_dir == tmp_path / meant

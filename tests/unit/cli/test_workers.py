@@ -10,7 +10,8 @@ import pytest
 
 from broker.node.health.problems import repair_of
 from cli import workers
-from cli.config import ConfigError, find_file, load, node_config
+from cli.config import ConfigError, load, node_config
+from cli.config.handover import from_variables
 from cli.exits import StartError
 from cli.start import has_workers
 from supervisor.cluster import ChangeError
@@ -20,14 +21,14 @@ GIB = 1 << 30
 
 def settings(tmp_path: Path, **given: object):
     flags = {name.replace("__", "."): value for name, value in given.items()}
-    return load({"data_dir": str(tmp_path / "data"), **flags}, {}, None)
+    return node_config(load({"data_dir": str(tmp_path / "data"), **flags}, {}, None))
 
 
 def test_a_machine_alone_is_a_cluster_on_loopback(tmp_path: Path) -> None:
     first, second = workers.plans(settings(tmp_path, workers__count="2"), 2)
-    configs = [node_config(load({}, {n: v for n, v in plan.environment.items() if n.startswith("CHRONIK_")}, None)) for plan in (first, second)]
+    configs = [from_variables(plan.environment) for plan in (first, second)]
     assert [config.node_id for config in configs] == [1, 65_537] == [first.broker_id, second.broker_id]
-    assert [config.kafka_port for config in configs] == [9192, 9195] and {config.shared_port for config in configs} == {9092}
+    assert [config.kafka_port for config in configs] == [9192, 9195] and {config.listeners[0].shared_port for config in configs} == {9092}
     assert [config.admin_port for config in configs] == [8080, 9197]
     assert [config.advertised_raft_address for config in configs] == ["127.0.0.1:9093", "127.0.0.1:9196"]
     assert [config.raft_host for config in configs] == ["127.0.0.1", "127.0.0.1"]
@@ -39,7 +40,7 @@ def test_a_machine_alone_is_a_cluster_on_loopback(tmp_path: Path) -> None:
 def test_workers_of_a_cluster_join_by_its_seeds(tmp_path: Path) -> None:
     seeds = ["1@a:9093", "2@b:9093"]
     planned = workers.plans(settings(tmp_path, cluster__seed_nodes=seeds, cluster__node_id=2, workers__first_port=9500), 2)
-    configs = [node_config(load({}, {n: v for n, v in plan.environment.items() if n.startswith("CHRONIK_")}, None)) for plan in planned]
+    configs = [from_variables(plan.environment) for plan in planned]
     assert [config.node_id for config in configs] == [2, 65_538]
     assert [config.advertised_raft_address for config in configs] == ["b:9093", "b:9504"]
     assert all([str(seed) for seed in config.seeds] == seeds for config in configs)
@@ -47,17 +48,17 @@ def test_workers_of_a_cluster_join_by_its_seeds(tmp_path: Path) -> None:
 
 def test_each_worker_has_its_own_advertised_port(tmp_path: Path) -> None:
     planned = workers.plans(settings(tmp_path, advertised_host="public", advertised_port=30092), 2)
-    configs = [node_config(load({}, {n: v for n, v in plan.environment.items() if n.startswith("CHRONIK_")}, None)) for plan in planned]
-    assert [(config.advertised_host, config.advertised_port) for config in configs] == [("public", 30192), ("public", 30195)]
+    configs = [from_variables(plan.environment) for plan in planned]
+    assert [(config.advertised_host, config.listeners[0].advertised_port) for config in configs] == [("public", 30192), ("public", 30195)]
     with pytest.raises(workers.ConfigError, match="65600"):
         workers.plans(settings(tmp_path, advertised_port=65500), 2)
 
 
 def test_workers_with_data_run_even_if_fewer_are_configured(tmp_path: Path) -> None:
     one = settings(tmp_path)
-    assert not has_workers(one, node_config(one))
+    assert not has_workers(one)
     (tmp_path / "data-worker-1").mkdir()
-    assert has_workers(one, node_config(one)) and workers.with_data(tmp_path / "data") == 2
+    assert has_workers(one) and workers.with_data(tmp_path / "data") == 2
 
 
 @pytest.mark.parametrize("text", ["0", "-1", "many", "257"])
@@ -68,13 +69,13 @@ def test_wrong_counts_are_refused(tmp_path: Path, text: str) -> None:
 
 def test_auto_is_one_worker_per_core_with_enough_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "cores", lambda: 8)
-    monkeypatch.setattr(workers, "memory_bytes", lambda: 5 * GIB)
+    monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 5 * GIB)
     assert workers.count(settings(tmp_path, workers__count="auto")) == 5
     assert workers.count(settings(tmp_path, workers__count="auto", workers__memory_limit=GIB // 2)) == 8
 
 
 def test_too_little_memory_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers, "memory_bytes", lambda: 2 * GIB)
+    monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 2 * GIB)
     workers.check_memory(settings(tmp_path), 2)
     with pytest.raises(StartError, match=r"Insufficient memory for 3 workers\. Required: 3072MB, Available: 2048MB"):
         workers.check_memory(settings(tmp_path), 3)
@@ -87,9 +88,9 @@ def test_too_little_memory_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize(("total", "budget"), [(0, GIB // 4), (GIB, GIB // 8)])
 def test_the_memory_budget_follows_the_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, total: int, budget: int) -> None:
-    monkeypatch.setattr(workers, "memory_bytes", lambda: 64 * GIB)
+    monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 64 * GIB)
     plan = workers.plans(settings(tmp_path, workers__memory_limit_total=total), 2)[1]
-    assert plan.environment["CHRONIK_KAFKA__QUEUED_MAX_REQUEST_BYTES"] == str(budget)
+    assert from_variables(plan.environment).kafka["queued.max.request.bytes"] == str(budget)
 
 
 def test_snapshots_outside_the_data_directory_belong_to_the_worker(tmp_path: Path) -> None:
@@ -112,11 +113,9 @@ def test_a_second_supervisor_is_refused(tmp_path: Path) -> None:
 
 def test_environment_variables_and_their_defaults() -> None:
     def values(environment: dict[str, str]) -> list[float]:
-        given = load({}, environment, None)
-        found = workers.options(given)
-        times_ms = [seconds * 1000 for seconds in (found.check_s, found.heartbeat_s, found.limits.restart_s, found.limits.stop_s)]
-        counts = [workers.count(given), found.scaling.least, found.scaling.most]
-        return [*counts, *times_ms, found.memory.worker_bytes, given.number("workers.api_port"), found.log_stats]
+        found = node_config(load({}, environment, None)).workers
+        times_ms = [found.health_check_interval_ms, found.heartbeat_interval_ms, found.restart_delay_ms, found.shutdown_timeout_ms]
+        return [int(found.count), found.min, found.max, *times_ms, found.memory_limit, found.api_port, found.log_stats]
 
     environment = {
         "CLUSTER_WORKERS": 8,
@@ -138,7 +137,7 @@ def test_a_missing_directory_does_not_hide_the_workers_behind_it(tmp_path: Path)
     for name in ("data-worker-2", "data-worker-3.removed-1"):
         (tmp_path / name).mkdir()
     one = settings(tmp_path)
-    assert has_workers(one, node_config(one)) and workers.with_data(tmp_path / "data") == 3
+    assert has_workers(one) and workers.with_data(tmp_path / "data") == 3
 
 
 def test_a_new_worker_is_refused_if_its_data_would_be_outside_the_volume(tmp_path: Path) -> None:
@@ -150,16 +149,6 @@ def test_a_new_worker_is_refused_if_its_data_would_be_outside_the_volume(tmp_pat
         workers.run(given, lambda: None, follows=False)
     (tmp_path / "data-worker-1").mkdir()
     workers.check_volume(tmp_path / "data", 2)
-
-
-def test_workers_do_not_read_the_file_of_another_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    default, own = tmp_path / "chronik.toml", tmp_path / "own.toml"
-    default.write_text("[admin]\nauthentication = false")
-    own.write_text(f'data_dir = "{tmp_path}/data"')
-    for module in ("config", "workers"):
-        monkeypatch.setattr(f"cli.{module}.DEFAULT_FILE", default)
-    for plan in workers.plans(load({}, {}, own), 2):
-        assert node_config(load({}, plan.environment, find_file(None, plan.environment))).admin.authentication
 
 
 def test_the_advice_for_an_absent_worker_names_its_directory(tmp_path: Path) -> None:

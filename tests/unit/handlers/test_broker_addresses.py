@@ -1,18 +1,15 @@
 """The addresses that clients get for the brokers, and the spellings of their own."""
 
-from dataclasses import replace
-from pathlib import Path
-
 import pytest
 from msgspec import structs
 
-from broker.config import TlsConfig, single_node
 from broker.metadata.advertised import ClientHosts, own_address
 from broker.metadata.image import BrokerImage
 from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from broker.security.acls import Operation, Permission, Resource, Rights
+from cli.config import load, node_config
 from raft.address import canonical_host
 from tests.unit.handlers.fakes import World
 from tests.unit.security.test_acls import acl, rules
@@ -51,12 +48,12 @@ def test_a_broker_with_a_host_does_not_lend_its_address_to_another():
         ({"kafka_host": "::"}, ("", 9092)),
         ({"advertised_host": "public", "advertised_port": 30092, "kafka_host": "10.1.0.1"}, ("public", 30092)),
         ({"kafka_host": "10.1.0.1"}, ("10.1.0.1", 9092)),
-        ({"kafka_host": "10.1.0.1", "raft_host": "10.1.0.1"}, ("", 9092)),
-        ({"kafka_host": "10.1.0.1", "kafka_tls": TlsConfig("certificate", "key")}, ("", 9092)),
+        ({"kafka_host": "10.1.0.1", "cluster.node_addr": "10.1.0.1:9093"}, ("", 9092)),
+        ({"kafka_host": "10.1.0.1", "kafka_tls.cert_file": "certificate"}, ("", 9092)),
     ],
 )
 def test_registered_address(changes, expected):
-    assert own_address(replace(single_node(Path("data")), cluster_enabled=True, advertised_raft_address="a:9093", **changes)) == expected
+    assert own_address(node_config(load({"cluster.advertised_node_addr": "a:9093", **changes}, {}, None))) == expected
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.config import KeyStores, NetworkConfig, TlsConfig, single_node
+from broker.config import KeyStores, ListenerConfig, NetworkConfig, TlsConfig, single_node
 from broker.io.clock import wall_time_ms
 from broker.node.health.certificate_watch import CertificateWatch
 from cli.certificates import folder
@@ -12,7 +12,9 @@ from tests.certificates import expire, make_authority, make_certificate, make_pk
 
 
 def watching(directory, tls):
-    return CertificateWatch(replace(single_node(directory), cluster_enabled=True, kafka_tls=tls, network=NetworkConfig(tls=tls)))
+    return CertificateWatch(
+        replace(single_node(directory), cluster_enabled=True, listeners=(ListenerConfig(tls=tls),), network=NetworkConfig(tls=tls))
+    )
 
 
 def reasons(watch, days=0):

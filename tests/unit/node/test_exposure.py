@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.config import AdminConfig, NetworkConfig, TlsConfig, single_node
+from broker.config import AdminConfig, ListenerConfig, NetworkConfig, TlsConfig, single_node
 from broker.metadata.image import MetadataImage
 from broker.node.health.exposure import open_ports
 
@@ -16,8 +16,8 @@ LOGINS = {"sasl.enabled.mechanisms": ("PLAIN",)}
     ("settings", "changes", "port"),
     [
         ({}, {}, None),
-        ({}, {"kafka_tls": TlsConfig("node.pem")}, None),
-        ({}, {"kafka_tls": TlsConfig("node.pem", "", "clients.pem")}, "Raft port 9093"),
+        ({}, {"listeners": (ListenerConfig(tls=TlsConfig("node.pem")),)}, None),
+        ({}, {"listeners": (ListenerConfig(tls=TlsConfig("node.pem", "", "clients.pem")),)}, "Raft port 9093"),
         (LOGINS, {}, "Raft port 9093"),
         (LOGINS, {"raft_host": "::1"}, None),
         (LOGINS, {"network": NetworkConfig(tls=TlsConfig("node.pem", "", "nodes.pem"))}, None),

@@ -9,9 +9,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from broker.config import WorkersConfig
 from cli.exits import NEEDS_A_PERSON, describe_exit
 from supervisor.process import WorkerPlan
-from supervisor.supervisor import Options, Supervisor
+from supervisor.supervisor import Supervisor
 from supervisor.worker import ExitCodes
 
 EXITS = ExitCodes(describe_exit, NEEDS_A_PERSON)
@@ -63,11 +64,11 @@ class StandIns:
         command = [sys.executable, "-S", "-c", PROGRAM, str(self.directory), str(number)]
         return WorkerPlan(number, number, 9, self.directory / f"{number}.sock", data, command, {})
 
-    def supervisor(self, count: int, options: Options) -> Supervisor:
+    def supervisor(self, count: int, options: WorkersConfig) -> Supervisor:
         return Supervisor(list(map(self.plan, range(count))), options, EXITS, lambda first, end: list(map(self.plan, range(first, end))))
 
     @asynccontextmanager
-    async def running(self, count: int, options: Options) -> AsyncIterator[Supervisor]:
+    async def running(self, count: int, options: WorkersConfig) -> AsyncIterator[Supervisor]:
         supervisor, ready = self.supervisor(count, options), asyncio.Event()
         task = asyncio.ensure_future(supervisor.run(ready.set))
         try:

@@ -11,10 +11,8 @@ from fastapi import FastAPI
 
 from admin_api.local_token import LocalToken
 from admin_api.workers import worker_routes
-from broker.config import AdminConfig
+from broker.config import AdminConfig, WorkersConfig
 from supervisor.api import create_app, merge_metrics
-from supervisor.supervisor import Options
-from supervisor.worker import Limits
 from tests.conditions import until
 from tests.unit.supervisor.stand_in import StandIns
 
@@ -49,7 +47,7 @@ def test_without_workers_there_are_no_metrics() -> None:
 
 
 async def test_stats_health_metrics_and_events_show_a_crash(stand_ins: StandIns) -> None:
-    async with stand_ins.running(1, Options(Limits(restart_s=600))) as supervisor:
+    async with stand_ins.running(1, WorkersConfig(restart_delay_ms=600_000)) as supervisor:
         transport = httpx.ASGITransport(create_app(supervisor, AdminConfig()))
         async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
             stats = (await client.get("/stats")).json()
@@ -79,7 +77,7 @@ async def test_a_flood_of_readers_does_not_reach_the_sockets_of_workers(stand_in
         sent.append(message)
         raise ConnectionError
 
-    async with stand_ins.running(1, Options()) as supervisor:
+    async with stand_ins.running(1, WorkersConfig()) as supervisor:
         app = FastAPI()
         app.include_router(worker_routes(Mock(), AdminConfig(socket=supervisor.workers[0].plan.socket)))
         app.mount("/", create_app(supervisor, AdminConfig()))
@@ -93,7 +91,7 @@ async def test_a_flood_of_readers_does_not_reach_the_sockets_of_workers(stand_in
 async def test_changes_need_a_token_as_soon_as_the_cluster_is_secured(stand_ins: StandIns) -> None:
     token = LocalToken(stand_ins.directory)
     token.save()
-    async with stand_ins.running(1, Options()) as supervisor:
+    async with stand_ins.running(1, WorkersConfig()) as supervisor:
         transport = httpx.ASGITransport(create_app(supervisor, AdminConfig(), token))
         async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
             for secured, status in ((None, 503), (False, 422), (True, 401), (None, 401)):
@@ -105,7 +103,7 @@ async def test_changes_need_a_token_as_soon_as_the_cluster_is_secured(stand_ins:
 
 
 async def test_reports_tell_that_the_cluster_is_secured_before_any_change_is_requested(stand_ins: StandIns) -> None:
-    async with stand_ins.running(1, Options()) as supervisor:
+    async with stand_ins.running(1, WorkersConfig()) as supervisor:
         for secured in (True, None):
             stand_ins.respond("load", ready=True, incarnation=1, secured=secured)
             await supervisor.workers[0].heartbeat()

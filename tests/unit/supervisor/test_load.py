@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from supervisor.load import PERIOD_S, PERIODS, Growth, Load, Meter, Report, Scaling, ScalingRules
+from broker.config import WorkersConfig
+from supervisor.load import PERIOD_S, PERIODS, Growth, Load, Meter, Report, Scaling
 
-RULES = ScalingRules(least=1, most=4, high=0.8, low=0.3, checks=3, pause_s=100.0)
+RULES = WorkersConfig(min=1, max=4, scale_up_percent=80, scale_down_percent=30, scale_checks=3, scale_pause_ms=100_000)
 
 
 def cpu(shares: list[float]) -> list[Load]:
@@ -47,7 +48,7 @@ def test_limits(shares: list[float], wanted: int | None) -> None:
 
 
 def test_no_worker_is_removed_whose_load_would_be_too_much_for_the_others() -> None:
-    scaling = Scaling(ScalingRules(most=4, high=0.6, low=0.5, checks_down=1))
+    scaling = Scaling(WorkersConfig(max=4, scale_up_percent=60, scale_down_percent=50, scale_down_checks=1))
     assert scaling.decide(0, cpu([0.45, 0.45])) is None and scaling.decide(1, cpu([0.2, 0.2])) is not None
 
 
@@ -61,17 +62,17 @@ def test_a_refused_removal_is_not_repeated_for_an_hour() -> None:
 
 @pytest.mark.parametrize(("load", "reason"), [(Load(0.1, response_s=1.2), "response time was 1200 ms"), (Load(0.1, queue=60), "queue length was 60")])
 def test_response_time_and_queue_length_add_a_worker(load: Load, reason: str) -> None:
-    decision = Scaling(ScalingRules(most=4, checks=1)).decide(0, [load, load])
+    decision = Scaling(WorkersConfig(max=4, scale_checks=1)).decide(0, [load, load])
     assert decision is not None and decision.workers == 3 and reason in decision.reason
-    assert Scaling(ScalingRules(most=4, checks=1, response_s=0, queue=0)).decide(0, [load]) is None
+    assert Scaling(WorkersConfig(max=4, scale_checks=1, scale_up_response_ms=0, scale_up_queue_length=0)).decide(0, [load]) is None
 
 
 def test_no_worker_is_added_when_all_cores_are_busy() -> None:
-    assert Scaling(ScalingRules(most=4, checks=1, cores=2)).decide(0, cpu([0.95, 0.95])) is None
+    assert Scaling(WorkersConfig(max=4, scale_checks=1), cores=2).decide(0, cpu([0.95, 0.95])) is None
 
 
 def test_without_a_maximum_no_worker_is_removed() -> None:
-    assert decisions(Scaling(ScalingRules()), [0.0, 0.0], range(10)) == []
+    assert decisions(Scaling(WorkersConfig()), [0.0, 0.0], range(10)) == []
 
 
 def test_the_load_is_the_difference_of_two_reports_of_one_process() -> None:

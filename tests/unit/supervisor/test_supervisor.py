@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,15 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from broker.config import WorkersConfig
 from supervisor.cluster import ChangeError
-from supervisor.load import ScalingRules
-from supervisor.memory import MemoryGuard, MemoryRules
-from supervisor.supervisor import Options, Supervisor
-from supervisor.worker import Limits
+from supervisor.memory import MemoryGuard
+from supervisor.supervisor import Supervisor
 from tests.conditions import until
 from tests.unit.supervisor.stand_in import StandIns
 
-QUICK = Options(Limits(restart_s=0.0, crashes=2))
+QUICK = WorkersConfig(restart_delay_ms=0, max_crashes=2)
 
 
 async def outcome(supervisor: Supervisor) -> str:
@@ -46,9 +46,10 @@ async def test_a_rolling_restart_first_starts_workers_that_stay_down(stand_ins: 
 
 
 @pytest.mark.parametrize(("code", "restarts"), [("under_replicated_partitions", 0), ("memory_short", 1)])
-async def test_only_missing_replicas_stop_a_rolling_restart(stand_ins: StandIns, code: str, restarts: int) -> None:
+async def test_only_missing_replicas_stop_a_rolling_restart(stand_ins: StandIns, code: str, restarts: int, monkeypatch) -> None:
+    monkeypatch.setattr("supervisor.supervisor.WAIT_S", 0.0)
     stand_ins.respond("health", status="degraded", problems=[{"code": code, "reason": "why"}])
-    async with stand_ins.running(1, Options(wait_s=0.0)) as supervisor:
+    async with stand_ins.running(1, WorkersConfig()) as supervisor:
         supervisor.begin_restart()
         await outcome(supervisor)
         assert supervisor.workers[0].restarts == restarts
@@ -60,7 +61,7 @@ async def test_the_supervisor_ends_if_no_worker_can_start(stand_ins: StandIns, t
 
 
 async def test_signals_add_and_remove_a_worker_within_the_limits(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with stand_ins.running(1, Options(scaling=ScalingRules(most=2))) as supervisor:
+    async with stand_ins.running(1, WorkersConfig(max=2)) as supervisor:
         for number, text in (
             (signal.SIGTTIN, "scaled from 1 to 2"),
             (signal.SIGTTIN, "more than workers.max"),
@@ -73,8 +74,8 @@ async def test_signals_add_and_remove_a_worker_within_the_limits(stand_ins: Stan
 
 
 async def test_the_number_of_workers_follows_the_load(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    rules = ScalingRules(most=2, checks=1, pause_s=0.0)
-    async with stand_ins.running(1, Options(check_s=0.02, scaling=rules)):
+    rules = WorkersConfig(max=2, scale_checks=1, scale_pause_ms=0)
+    async with stand_ins.running(1, replace(rules, health_check_interval_ms=20)):
         stand_ins.respond("load", ready=True, incarnation=1, produce_responses=2, produce_seconds=3.0)
         await until(lambda: "scaled from 2 to 1" in caplog.text)
         assert "changing from 1 to 2 workers: their response time was 1500 ms" in caplog.text
@@ -94,7 +95,7 @@ async def test_workers_that_crash_during_a_decommission_are_started_again(stand_
 
 
 async def test_a_worker_stays_if_replication_needs_it_or_its_moves_do_not_end(stand_ins: StandIns, tmp_path: Path) -> None:
-    async with stand_ins.running(2, Options(move_s=0.0)) as supervisor:
+    async with stand_ins.running(2, WorkersConfig(scale_timeout_ms=0)) as supervisor:
         stand_ins.respond("decommission", error="too_few_nodes", message="orders-0 needs 2 nodes")
         supervisor.begin_scaling(1, "")
         assert "worker 1 stays: orders-0 needs 2 nodes" in await outcome(supervisor)
@@ -114,9 +115,9 @@ async def test_a_new_worker_that_cannot_start_can_be_removed_and_keeps_its_files
         assert await outcome(supervisor) == "scaled from 2 to 1 workers" and list(tmp_path.glob("data-1.removed-*"))
 
 
-@pytest.mark.parametrize("rules", [MemoryRules(worker_bytes=1), MemoryRules(total_bytes=1)])
-async def test_a_worker_above_a_memory_limit_is_restarted(stand_ins: StandIns, caplog: pytest.LogCaptureFixture, rules: MemoryRules) -> None:
-    async with stand_ins.running(1, Options(memory=rules, check_s=0.05)) as supervisor:
+@pytest.mark.parametrize("rules", [WorkersConfig(memory_limit=1), WorkersConfig(memory_limit_total=1)])
+async def test_a_worker_above_a_memory_limit_is_restarted(stand_ins: StandIns, caplog: pytest.LogCaptureFixture, rules: WorkersConfig) -> None:
+    async with stand_ins.running(1, replace(rules, health_check_interval_ms=50)) as supervisor:
         await until(lambda: supervisor.workers[0].restarts)
         assert "restarting worker 0: memory is critical" in caplog.text and supervisor.workers[0].crashes == 0
 
@@ -127,13 +128,13 @@ async def test_a_worker_above_a_memory_limit_is_restarted(stand_ins: StandIns, c
 )
 def test_memory_thresholds(caplog: pytest.LogCaptureFixture, sizes: tuple[int, int], warnings: int, expected: object) -> None:
     workers: list[Any] = [Mock(SimpleNamespace(name=""), pid=pid, memory_bytes=size) for pid, size in enumerate(sizes, 1)]
-    guard = MemoryGuard(MemoryRules(100, 150))
+    guard = MemoryGuard(WorkersConfig(memory_limit=100, memory_limit_total=150))
     for now in range(2):
         found = guard.check(now, workers)
         assert (found and (found.worker.pid, found.urgent)) == expected and len(caplog.messages) == warnings
 
 
 async def test_heartbeats_feed_the_statistics_in_the_log(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with stand_ins.running(1, Options(heartbeat_s=0.01, log_stats=True)):
+    async with stand_ins.running(1, WorkersConfig(heartbeat_interval_ms=10, log_stats=True)):
         stand_ins.respond("load", ready=True, incarnation=1, requests=9)
         await until(lambda: "[Cluster Stats] { workers: 1, healthy: 1, requests: 9, restarts: 0, crashes: 0 }" in caplog.text)

@@ -12,16 +12,17 @@ from pathlib import Path
 
 import pytest
 
+from broker.config import WorkersConfig
 from cli.exits import Exit
 from supervisor.events import Events
 from supervisor.process import WorkerPlan
-from supervisor.worker import Limits, Worker
+from supervisor.worker import Worker
 from tests.conditions import until
 from tests.unit.supervisor.stand_in import EXITS, StandIns
 
 
 @asynccontextmanager
-async def running(plan: WorkerPlan, limits: Limits) -> AsyncIterator[Worker]:
+async def running(plan: WorkerPlan, limits: WorkersConfig) -> AsyncIterator[Worker]:
     worker = Worker(plan, limits, EXITS, Events())
     task = asyncio.ensure_future(worker.run())
     try:
@@ -32,7 +33,7 @@ async def running(plan: WorkerPlan, limits: Limits) -> AsyncIterator[Worker]:
 
 
 async def test_a_crashed_worker_is_started_again_later_each_time(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(stand_ins.plan(0), Limits(restart_s=20)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(restart_delay_ms=20_000)) as worker:
         for number, seconds in ((signal.SIGKILL, 20), (signal.SIGTERM, 40), (signal.SIGKILL, 60)):
             await worker.ready.wait()
             os.kill(worker.pid, number)
@@ -44,7 +45,7 @@ async def test_a_crashed_worker_is_started_again_later_each_time(stand_ins: Stan
 
 
 async def test_a_restart_is_not_a_crash(stand_ins: StandIns) -> None:
-    async with running(stand_ins.plan(0), Limits()) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig()) as worker:
         await worker.ready.wait()
         first = worker.pid
         await worker.restart()
@@ -54,18 +55,18 @@ async def test_a_restart_is_not_a_crash(stand_ins: StandIns) -> None:
 @pytest.mark.parametrize(("code", "crashes"), [(Exit.UNEXPECTED, 3), (Exit.DISK, 1)])
 async def test_a_worker_that_always_crashes_or_has_a_failed_fsync_stays_down(stand_ins: StandIns, tmp_path: Path, code: int, crashes: int) -> None:
     (tmp_path / "0.exit").write_text(str(code))
-    async with running(stand_ins.plan(0), Limits(restart_s=0.0, crashes=3)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(restart_delay_ms=0, max_crashes=3)) as worker:
         assert not await worker.wait_ready(600)
         assert (worker.crashes, worker.status) == (crashes, "failed") and f"exit code {code}" in worker.failed
 
 
 async def test_a_program_that_cannot_be_started_counts_as_a_crash(stand_ins: StandIns) -> None:
-    async with running(replace(stand_ins.plan(0), command=["/nowhere"]), Limits(restart_s=0.0)) as worker:
+    async with running(replace(stand_ins.plan(0), command=["/nowhere"]), WorkersConfig(restart_delay_ms=0)) as worker:
         await until(lambda: "cannot be started" in worker.failed)
 
 
 async def test_a_worker_that_misses_two_health_checks_is_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(stand_ins.plan(0), Limits(restart_s=0.0, answer_s=0.1)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(restart_delay_ms=0, health_check_timeout_ms=100)) as worker:
         await worker.ready.wait()
         os.kill(worker.pid, signal.SIGSTOP)
         await worker.check()
@@ -80,7 +81,7 @@ async def test_a_worker_that_hangs_at_its_start_is_killed_after_the_grace_period
     stand_ins: StandIns, tmp_path: Path, caplog: pytest.LogCaptureFixture, grace_s: float, killed: bool
 ) -> None:
     (tmp_path / "0.mute").touch()
-    async with running(stand_ins.plan(0), Limits(grace_s=grace_s, misses=1)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(grace_period_ms=int(grace_s * 1000), health_check_max_failures=1)) as worker:
         await until(lambda: worker.uptime_s > 0.001)
         await worker.check()
         await until(lambda: worker.crashes == killed)
@@ -90,14 +91,14 @@ async def test_a_worker_that_hangs_at_its_start_is_killed_after_the_grace_period
 
 async def test_a_worker_that_waits_for_its_cluster_is_not_killed_nor_waited_for_for_ever(stand_ins: StandIns) -> None:
     stand_ins.respond("load", ready=False)
-    async with running(stand_ins.plan(0), Limits(grace_s=0.0, misses=1, answer_s=60)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(grace_period_ms=0, health_check_max_failures=1, health_check_timeout_ms=60_000)) as worker:
         await until(lambda: worker.checked)
         await worker.check()
         assert not await worker.wait_ready(0.05) and (worker.status, worker.crashes) == ("starting", 0)
 
 
 async def test_a_worker_that_restarts_in_its_process_gets_a_new_grace_period(stand_ins: StandIns, tmp_path: Path) -> None:
-    async with running(stand_ins.plan(0), Limits(misses=1)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(health_check_max_failures=1)) as worker:
         await worker.ready.wait()
         (tmp_path / "0.sock").unlink()
         await worker.check()
@@ -106,13 +107,13 @@ async def test_a_worker_that_restarts_in_its_process_gets_a_new_grace_period(sta
 
 async def test_a_worker_that_does_not_stop_is_killed(stand_ins: StandIns, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "0.stubborn").touch()
-    async with running(stand_ins.plan(0), Limits(stop_s=0.05)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(shutdown_timeout_ms=50)) as worker:
         await worker.ready.wait()
     assert "did not stop within 0 s and was killed" in caplog.text
 
 
 async def test_a_slow_worker_that_answers_heartbeats_is_not_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(stand_ins.plan(0), Limits(answer_s=0.1)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(health_check_timeout_ms=100)) as worker:
         await worker.ready.wait()
         for _ in range(2):
             os.kill(pid := worker.pid, signal.SIGSTOP)

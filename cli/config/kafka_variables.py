@@ -6,10 +6,10 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from cli.config_sources import is_service_link, setting_name
-from cli.kafka_directories import ran_without_setup
-from cli.logins import JaasFile
-from cli.settings import Settings
+from cli.config.kafka_directories import ran_without_setup
+from cli.config.logins import JaasFile
+from cli.config.settings import Settings
+from cli.config.sources import is_service_link, setting_name
 from client.values.text import bare, read_text_file
 
 SECRETS = Path("/etc/kafka/secrets")
@@ -42,7 +42,7 @@ def _setting(variable: str) -> str:
 
 def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data_dir: Path) -> None:
     """Add the variables, and below them a server.properties file, where none of our own sources has set a value."""
-    variables = {} if settings.number("shared_port") else kafka_variables(env)  # a worker gets the result from its supervisor
+    variables = {} if settings.in_worker else kafka_variables(env)
     if variables and not settings.given("kafka_setup"):
         texts = {name: bare(env[variable]) for variable, name in variables.items()}
         if not ran_without_setup(settings, default_data_dir, texts.get("log.dirs") or texts.get("log.dir", "")):

@@ -9,12 +9,15 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from broker.config import Key, Kind
 from broker.settings import BROKER_SETTINGS
-from cli.kafka_settings import is_kafka_setting
-from cli.keys import KEYS, SECTIONS, Key, Kind
+from cli.config.kafka_settings import is_kafka_setting
+from cli.config.keys import KEYS, SECTIONS
+from cli.config.settings import ConfigError, Settings, nearest
 from cli.properties import parse_properties
-from cli.settings import ConfigError, Settings, nearest
 from client.values.text import bare, read_text_file
+
+DEFAULT_FILE = Path("/etc/chronik/chronik.toml")
 
 _ENV_PREFIX = "CHRONIK_"
 _KAFKA_ENV_PREFIX = "CHRONIK_KAFKA__"
@@ -35,7 +38,7 @@ _TOML_HINTS = (
 def take_file(settings: Settings, path: Path) -> None:
     """Raises ConfigError if the file cannot be read as TOML or as Kafka's server.properties."""
     try:
-        text = read_text_file(path, latin1=path.suffix == ".properties")
+        text = settings.file_text = read_text_file(path, latin1=path.suffix == ".properties")
     except ValueError as error:
         raise ConfigError([str(error)]) from error
     before_sections = re.split(r"(?m)^[ \t]*\[", text, maxsplit=1)[0]

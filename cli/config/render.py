@@ -5,18 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
+from broker.config import Value
 from broker.settings.names import is_secret
-from cli.config import LOCAL_DATA_DIR, Settings, cluster_enabled, node_config
-from cli.keys import KEYS, Value
+from cli.config.keys import KEYS
+from cli.config.resolve import LOCAL_DATA_DIR, node_config
+from cli.config.settings import Settings
 
 
 def toml_value(value: Value) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, int):
-        return str(value)
-    if isinstance(value, tuple):
-        return json.dumps(list(value), ensure_ascii=False)
     return json.dumps(value, ensure_ascii=False)
 
 
@@ -24,11 +20,11 @@ def _effective(settings: Settings) -> dict[str, Value]:
     """The values in effect, including derived defaults."""
     config = node_config(settings)
     derived: dict[str, Value] = {
-        "data_dir": settings.text("data_dir") or str(config.data_dir if config.data_dir.name != LOCAL_DATA_DIR.name else f"./{LOCAL_DATA_DIR}"),
-        "cluster.enabled": cluster_enabled(settings),
+        "data_dir": settings.inputs.data_dir or str(config.data_dir if config.data_dir.name != LOCAL_DATA_DIR.name else f"./{LOCAL_DATA_DIR}"),
+        "cluster.enabled": config.cluster_enabled,
         "cluster.advertised_node_addr": config.advertised_raft_address,
-        "cluster.storage.wal_dir": settings.text("cluster.storage.wal_dir") or str(config.storage.wal_dir),
-        "cluster.storage.snapshot_dir": settings.text("cluster.storage.snapshot_dir") or str(config.storage.snapshot_dir),
+        "cluster.storage.wal_dir": settings.inputs.wal_dir or str(config.storage.wal_dir),
+        "cluster.storage.snapshot_dir": config.storage.given_snapshot_dir or str(config.storage.snapshot_dir),
     }
     return {**settings.values, **derived}
 

@@ -10,7 +10,7 @@ from broker.security.credentials import MECHANISMS, OAUTHBEARER
 from broker.security.jaas import users_in_file
 from broker.settings.endpoints import items
 from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, issuer_of
-from cli.settings import Settings
+from cli.config.settings import Settings
 from client.values.text import bare, read_text_file
 
 _SHORT_FORM = {"oauth.jwks_url": JWKS_URL, "oauth.issuer": ISSUER, "oauth.audience": AUDIENCE, "oauth.user_claim": USER_CLAIM}
@@ -30,7 +30,7 @@ def read_issuer(settings: Settings) -> None:
     if not needed & given.keys() or (settings.listeners and needed - given.keys()):  # a listener may have the rest
         return
     try:
-        settings.issuer = issuer_of(given, settings.text("oauth.ca_file"), settings.warnings.append)
+        settings.issuer = issuer_of(given, settings.inputs.issuer_ca_file, settings.warnings.append)
     except ValueError as error:
         text = str(error)
         if any(map(settings.text, _SHORT_FORM)):

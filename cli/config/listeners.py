@@ -11,8 +11,8 @@ from broker.config import ListenerConfig, TlsConfig
 from broker.io.key_stores import check_not_jks
 from broker.settings.endpoints import parse_endpoints, protocol_of
 from broker.settings.listeners import build_listeners, is_listener_setting
-from cli.logins import JaasFile, read_for_issuer, read_issuer, take_short_form
-from cli.settings import Settings
+from cli.config.logins import JaasFile, read_for_issuer, read_issuer, take_short_form
+from cli.config.settings import Settings
 from raft.address import is_loopback, is_wildcard
 
 _LOGINS = "sasl.enabled.mechanisms"
@@ -25,8 +25,8 @@ def acts(settings: Settings, name: str) -> bool:
 
 
 def short_form_tls(settings: Settings) -> TlsConfig | None:
-    cert_file = settings.text("kafka_tls.cert_file")
-    return TlsConfig(cert_file, settings.text("kafka_tls.key_file"), settings.text("kafka_tls.client_ca_file")) if cert_file else None
+    cert_file = settings.inputs.cert_file
+    return TlsConfig(cert_file, settings.inputs.key_file, settings.inputs.client_ca_file) if cert_file else None
 
 
 def read_listeners(settings: Settings, env: Mapping[str, str]) -> None:
@@ -34,10 +34,10 @@ def read_listeners(settings: Settings, env: Mapping[str, str]) -> None:
     take_short_form(settings)
     jaas = JaasFile(env)
     try:
-        if settings.number("shared_port") and settings.text("workers.listeners"):  # the supervisor has decided
-            settings.listeners = msgspec.json.decode(settings.text("workers.listeners"), type=tuple[ListenerConfig, ...])
+        if settings.in_worker and settings.inputs.worker_listeners:  # the supervisor has decided
+            settings.listeners = msgspec.json.decode(settings.inputs.worker_listeners, type=tuple[ListenerConfig, ...])
         elif settings.values["kafka_setup"] and _names_listeners(settings.kafka):
-            if settings.number("shared_port"):
+            if settings.inputs.shared_port:
                 raise ValueError("shared_port cannot be combined with listeners; remove shared_port, and set workers.count to share their ports")
             settings.listeners = tuple(_configured(settings, jaas))
             _check(settings)
@@ -45,7 +45,7 @@ def read_listeners(settings: Settings, env: Mapping[str, str]) -> None:
         if str(error) not in settings.problems:  # the controller listener is read from the same settings
             settings.problems.append(str(error))
     read_issuer(settings)
-    if jaas.path and not jaas.used and settings.values["kafka_setup"] and not settings.number("shared_port"):
+    if jaas.path and not jaas.used and settings.values["kafka_setup"]:
         settings.warnings.append("the JAAS file in KAFKA_OPTS has no effect: it serves SASL listeners with PLAIN and without sasl.jaas.config")
 
 
@@ -59,8 +59,8 @@ def _configured(settings: Settings, jaas: JaasFile) -> Iterator[ListenerConfig]:
         given["listeners"] = "PLAINTEXT://:9092"
         if settings.kafka_origins.get("advertised.listeners", "").startswith(_KAFKA_VARIABLE):  # as Kafka's images do
             given["listeners"] = ",".join(f"{one.name}://:{one.port}" for one in parse_endpoints(given, "advertised.listeners").values())
-    host, advertised_host = settings.text("kafka_host"), settings.text("advertised_host")
-    listeners = build_listeners(given, short_form_tls(settings), settings.warnings.append, jaas.users, settings.text("oauth.ca_file"))
+    host, advertised_host = settings.inputs.kafka_host, settings.text("advertised_host")
+    listeners = build_listeners(given, short_form_tls(settings), settings.warnings.append, jaas.users, settings.inputs.issuer_ca_file)
     for built in listeners:
         # Its address may be all that protects one of several listeners.
         stays = is_wildcard(host) or (len(listeners) > 1 and not is_wildcard(built.host) and not is_loopback(host))
@@ -68,9 +68,9 @@ def _configured(settings: Settings, jaas: JaasFile) -> Iterator[ListenerConfig]:
         if one.position == 0:
             one = replace(
                 one,
-                port=settings.number("kafka_port") if settings.given("kafka_port") else one.port,
+                port=settings.inputs.kafka_port if settings.given("kafka_port") else one.port,
                 advertised_host=advertised_host or one.advertised_host,
-                advertised_port=settings.number("advertised_port") or one.advertised_port,
+                advertised_port=settings.inputs.advertised_port or one.advertised_port,
             )
         try:
             for path in (one.tls.cert_file, one.tls.ca_file) if one.tls is not None else ():

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
-from broker.config import Issuer, ListenerConfig
+from broker.config import Issuer, ListenerConfig, Value
 from broker.errors import KafkaError
 from broker.settings import BROKER_SETTINGS
 from broker.settings.kept import configured_value
 from broker.settings.names import is_for_listeners, is_secret
-from cli.kafka_settings import is_kafka_setting
-from cli.keys import KEYS, Value
+from cli.config.inputs import Inputs
+from cli.config.kafka_settings import is_kafka_setting
+from cli.config.keys import DECLARED, KEYS, read_value
 from client.values.text import bare, quoted
+
+_T = TypeVar("_T")
 
 
 class ConfigError(Exception):
@@ -43,7 +46,9 @@ class Settings:
     properties: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """Text and origin of the settings in a server.properties file. They are validated only if nothing overrides them."""
     file: Path | None = None
+    file_text: str = field(default="", repr=False)
     listeners: tuple[ListenerConfig, ...] = ()
+    """Kafka's named listeners, if they act."""
     issuer: Issuer | None = None
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
@@ -53,7 +58,7 @@ class Settings:
             self.problems.append(f"unknown key {quoted(name)} ({origin}){hint}")
             return
         try:
-            self.values[name] = KEYS[name].read(raw)
+            self.values[name] = read_value(KEYS[name], raw)
         except ValueError as error:
             if optional:
                 self.warnings.append(f"{origin} is ignored, as it may be meant for another program: {name} {error}")
@@ -98,6 +103,21 @@ class Settings:
         self.values[name] = value
         self.warnings.append(f"{name} {why} ({self.origins[name]})")
 
+    def build(self, owner: type[_T], *required: object) -> _T:
+        """An instance with the current value of each key that its class and its sections declare."""
+        sections: dict[str, Any] = {one.name: one.default_factory for one in fields(owner) if one.default_factory in DECLARED}  # type: ignore[arg-type]
+        values = {name: self.values[key.name] for name, key in DECLARED[owner].items()}
+        return owner(*required, **values, **{name: self.build(section) for name, section in sections.items()})
+
+    @property
+    def inputs(self) -> Inputs:
+        return self.build(Inputs)
+
+    @property
+    def in_worker(self) -> bool:
+        """Whether a supervisor has resolved the values already. Those before 0.3.0 pass all of them as variables, also to an upgraded worker."""
+        return all(self.origins[name].startswith("environment") for name in ("cluster.worker", "admin.socket"))
+
     def number(self, name: str) -> int:
         value = self.values[name]
         return value if isinstance(value, int) else 0
@@ -113,7 +133,7 @@ class Settings:
 def cluster_enabled(settings: Settings) -> bool:
     """cluster.enabled; without it, whether an address or a seed of the cluster is set."""
     if settings.given("cluster.enabled"):
-        return settings.values["cluster.enabled"] is True
+        return settings.inputs.cluster_enabled
     return any(settings.given(name) for name in ("cluster.node_addr", "cluster.advertised_node_addr", "cluster.seed_nodes"))
 
 

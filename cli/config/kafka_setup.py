@@ -15,9 +15,9 @@ from broker.io.key_stores import check_not_jks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.listeners import tls_between_nodes
-from cli.kafka_directories import take_log_dirs
-from cli.keys import NODE_TLS_KEYS
-from cli.settings import Settings, cluster_enabled
+from cli.config.kafka_directories import take_log_dirs
+from cli.config.keys import NODE_TLS_KEYS
+from cli.config.settings import Settings, cluster_enabled
 from client.values.address import read_address
 from client.values.text import quoted
 from raft.address import join_address
@@ -31,7 +31,7 @@ def derive_keys(settings: Settings, default_data_dir: Path) -> None:
     if not settings.values["kafka_setup"]:  # a node must not begin to refuse clients because it was upgraded
         settings.only_in_kafka |= {name: settings.kafka.pop(name) for name in ACL_SETTINGS if name in settings.kafka}
         return
-    if settings.number("shared_port") or settings.problems:
+    if settings.in_worker or settings.problems:
         return
     for step in (_take_id, partial(take_log_dirs, default=default_data_dir), _check_authorizer, _take_cluster):
         try:
@@ -68,7 +68,7 @@ def _take_cluster(settings: Settings) -> None:
     own = bound.get(controller)
     if not settings.given("cluster.seed_nodes"):
         _check_alone(settings, own, [*bound.values(), *advertised.values()])
-    seed = next((text.partition("@")[2] for text in _seeds(settings) if _is_own(settings, text)), "")
+    seed = next((text.partition("@")[2] for text in settings.inputs.seed_nodes if _is_own(settings, text)), "")
     between = (given.get("inter.broker.listener.name") or given.get("security.inter.broker.protocol") or "PLAINTEXT").upper()
     if own is not None:
         settings.derive("cluster.node_addr", join_address(own.host or "0.0.0.0", own.port), "listeners")
@@ -76,18 +76,13 @@ def _take_cluster(settings: Settings) -> None:
         settings.derive("cluster.node_addr", f"0.0.0.0:{seed.rpartition(':')[2]}", _VOTERS)
     named = advertised.get(controller) or (advertised.get(between) if voters and (own is None or own.host in _WILDCARDS) else None)
     if not seed and named is not None and named.host not in _WILDCARDS:
-        port = named.port if named.name == controller else read_address(settings.text("cluster.node_addr"), default_host="0.0.0.0").port
+        port = named.port if named.name == controller else read_address(settings.inputs.node_addr, default_host="0.0.0.0").port
         settings.derive("cluster.advertised_node_addr", join_address(named.host, port), "advertised.listeners")
     _check_protection(settings, [name for name in (controller, between) if name and protocol_of(given, name) != "PLAINTEXT"])
 
 
-def _seeds(settings: Settings) -> tuple[str, ...]:
-    seeds = settings.values["cluster.seed_nodes"]
-    return seeds if isinstance(seeds, tuple) else ()
-
-
 def _is_own(settings: Settings, seed: str) -> bool:
-    return seed.partition("@")[0] == str(settings.number("cluster.node_id"))
+    return seed.partition("@")[0] == str(settings.inputs.node_id)
 
 
 def _check_alone(settings: Settings, own: Endpoint | None, endpoints: list[Endpoint]) -> None:
@@ -117,7 +112,7 @@ def _check_protection(settings: Settings, secured: list[str]) -> None:
     else:
         settings.put("workers.node_tls", msgspec.json.encode(tls).decode(), f"listener {secured[0]}")
         return
-    if settings.given("cluster.enabled") or not all(_is_own(settings, seed) for seed in _seeds(settings)):
+    if settings.given("cluster.enabled") or not all(_is_own(settings, seed) for seed in settings.inputs.seed_nodes):
         raise ValueError(f"{why}; change that, or set {', '.join(NODE_TLS_KEYS)} (docs/guides/kafka-setup.md)")
     settings.put("cluster.enabled", False, f"listener {secured[0]}")
     settings.warnings.append(f"the Raft port stays closed, and no other node can join: {why}")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.settings.endpoints import items
-from cli.settings import Settings
+from cli.config.settings import Settings
 from client.values.path import read_path
 from wal.filesystem import RealFileSystem, write_durably
 
@@ -34,8 +34,8 @@ def ran_without_setup(settings: Settings, default: Path, log_dirs: str) -> bool:
     """Whether the node has data, and has never run with `kafka_setup`."""
     own = default
     with suppress(ValueError):  # reported when the path is used
-        if settings.text("data_dir"):
-            own = read_path(settings.text("data_dir"))
+        if settings.inputs.data_dir:
+            own = read_path(settings.inputs.data_dir)
         elif any(os.path.exists(read_path(text) / MARK) for text in items(log_dirs)):
             return False
     return has_data(own) and not os.path.exists(own / MARK)
@@ -47,7 +47,7 @@ def take_log_dirs(settings: Settings, default: Path) -> None:
     texts = items(settings.kafka.get(name, ""))
     if not texts:
         return
-    if settings.text("data_dir"):
+    if settings.inputs.data_dir:
         settings.warnings.append(f"{name} is overridden by data_dir ({settings.origins['data_dir']})")
         return
     try:
