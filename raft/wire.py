@@ -73,7 +73,7 @@ class Batch:
     """Messages from one node to another.
 
     `beat`: sequence number of a heartbeat or data message; the response returns it. 0 = none. `echo`: the same as `beat` of a response, for responses
-    that are sent together with requests. 0 = none.
+    that are sent together with requests; in the response to a heartbeat, the ms of a promise (`raft.promises`). 0 = none.
     """
 
     __slots__ = ("beat", "echo", "messages", "news")
