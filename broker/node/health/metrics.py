@@ -103,6 +103,7 @@ def _node(base: NodeBase, progress: Progress, health: Health) -> Iterator[Family
         led = sum(group.core.role == Role.LEADER for group in groups)
         help_text = "Raft groups of this node by role, metadata included."
         yield Family("chronik_raft_groups", GAUGE, help_text, (Sample({"role": "leader"}, led), Sample({"role": "follower"}, len(groups) - led)))
+        yield gauge("chronik_raft_timeout_slack_ms", "Extension of the election timeout by overload.", progress.member.driver.context.slack_ms())
     yield counter("chronik_producers_paused_total", "How often producers were slowed down.", base.pressure.times_paused)
 
 

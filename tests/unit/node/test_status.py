@@ -126,6 +126,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     elections = SimpleNamespace(leader_alive=lambda group: True)
     flushing = SimpleNamespace(running_ms=0)
     driver = SimpleNamespace(groups={META_GROUP: group}, peers=peers, elections=elections, identity=SimpleNamespace(node=1), flushing=flushing)
+    driver.context = SimpleNamespace(slack_ms=lambda: 250)
     retention = SimpleNamespace(topics={"orders": TopicLogs(500, 2, 7_000, 0.25)}, deleted={"orders": Deleted(30, 900, 8_000)})
     scrubbing = SimpleNamespace(waiting={}, checked_bytes=700, damaged_segments=1, completed_ms=9_000)
     meta = SimpleNamespace(snapshot_size=77)
@@ -305,6 +306,7 @@ def test_documented_metrics_are_exported(node):
     for expected in (
         "chronik_cluster_nodes 3.0",
         "chronik_raft_state 1.0",
+        "chronik_raft_timeout_slack_ms 250.0",
         'chronik_quota_throttle_seconds_total{quota="producer_byte_rate"} 1.5',
         'chronik_raft_term{partition="__meta"} 4.0',
         "chronik_raft_log_index 100.0",
