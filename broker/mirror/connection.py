@@ -4,30 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import struct
-from typing import TypeVar
 
 from broker.config import KeyStores, TlsConfig
 from broker.errors import ErrorCode
 from broker.io.key_stores import load_key, load_trust
 from broker.metadata.mirrors import SourceAccess
 from broker.mirror.bearer import BearerTokens
+from broker.network.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
 from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from broker.protocol.api_keys import APIS
 from broker.protocol.errors import ProtocolError
 from broker.protocol.message import Message
-from broker.security.credentials import OAUTHBEARER, PLAIN
-from broker.security.logging_in import Login, ScramClient, bearer_message, plain_token
+from broker.security.credentials import OAUTHBEARER
+from broker.security.logging_in import Login
 from raft.address import join_address
 from wal.system import tls_context
 
-CLIENT_ID = b"chronik-mirror"
+CLIENT_ID = "chronik-mirror"
 CONNECT_S, SILENCE_S = 10.0, 30.0
-GREETING_BYTES_MAX, RESPONSE_BYTES_MAX = 1 << 20, 256 << 20
-
-Response = TypeVar("Response", bound=Message)
+GREETING_BYTES_MAX = 1 << 20
 
 
 class SourceError(Exception):
@@ -109,9 +104,7 @@ class Connection:
         self._tokens = tokens
         self._lock = asyncio.Lock()
         self._receiver: _Receiver | None = None
-        self._versions: dict[int, range] = {}
-        self._correlation_id = 0
-        self._renew_at_s = float("inf")
+        self._session = ClientSession(CLIENT_ID)
         self._closed = False
 
     async def ask(self, request: Message, response: type[Response], first: int, last: int) -> Response:
@@ -120,10 +113,9 @@ class Connection:
             answered = False
             try:
                 receiver = await self._connected()
-                known = [version for version in range(first, last + 1) if version in self._versions.get(request.api_key, ())]
-                if not known:
+                if (version := self._session.version(request, first, last)) is None:
                     raise ConnectionError(f"it lacks version {first} of {APIS[request.api_key].name}; a mirror needs Kafka 2.8 or later")
-                answer = await self._exchange(receiver, request, response, known[-1])
+                answer = await self._exchange(receiver, request, response, version)
                 answered = True
                 return answer
             except (OSError, ProtocolError, UnicodeError, OverflowError) as error:
@@ -141,64 +133,49 @@ class Connection:
     async def _connected(self) -> _Receiver:
         loop = asyncio.get_running_loop()
         if self._receiver is not None and not self._receiver.closed:
-            if loop.time() < self._renew_at_s:
+            if loop.time() < self._session.renew_at_s:
                 return self._receiver
             self._receiver.close()
         password = await self._tokens.get() if self._access.mechanism == OAUTHBEARER else self._access.password
         async with asyncio.timeout(CONNECT_S):
             _, receiver = await loop.create_connection(_Receiver, *self.address, ssl=self._tls)
-            self._receiver = receiver
-            found = await self._exchange(receiver, ApiVersionsRequest(), ApiVersionsResponse, 0)
-            self._versions = {api.api_key: range(api.min_version, api.max_version + 1) for api in found.api_keys}
+            self._receiver, self._session = receiver, ClientSession(CLIENT_ID)
+            await self._exchange(receiver, ApiVersionsRequest(), ApiVersionsResponse, 0)
             if self._access.mechanism:
                 await self._log_in(receiver, Login(self._access.user, password, self._access.mechanism))
         receiver.bytes_max = RESPONSE_BYTES_MAX
         return receiver
 
     async def _log_in(self, receiver: _Receiver, login: Login) -> None:
-        found = await self._exchange(receiver, SaslHandshakeRequest(mechanism=login.mechanism), SaslHandshakeResponse, 1)
-        check_code(found.error_code, f"a login with {login.mechanism}", f"it accepts {', '.join(found.mechanisms) or 'none on this port'}")
-        if login.mechanism == PLAIN:
-            await self._send_token(receiver, plain_token(login))
-            return
-        if login.mechanism == OAUTHBEARER:
-            if await self._send_token(receiver, bearer_message(login, self._access.extensions)):
-                self._tokens.on_refused()
-                raise ConnectionError("it refuses the issuer's token; check the scope, and the issuer and audience that the source expects")
-            return
-        scram = ScramClient(login)
+        steps = self._session.log_in(login, self._access.extensions)
         try:
-            challenge = await self._send_token(receiver, scram.first())
-            scram.check(await self._send_token(receiver, await asyncio.to_thread(scram.last, challenge)))
-        except (ValueError, KeyError) as error:
-            raise ConnectionError(f"the login has failed: {error}") from error
-
-    async def _send_token(self, receiver: _Receiver, token: bytes) -> bytes:
-        answer = await self._exchange(receiver, SaslAuthenticateRequest(auth_bytes=token), SaslAuthenticateResponse, 1)
-        check_code(answer.error_code, "the login", "check user and password")
-        lifetime_s = answer.session_lifetime_ms / 1000 or float("inf")
-        self._renew_at_s = asyncio.get_running_loop().time() + 0.8 * lifetime_s
-        return answer.auth_bytes
+            while exchange := await asyncio.to_thread(lambda: next(steps, None)):
+                await self._exchange(receiver, *exchange)
+        except LoginRefusedError as error:
+            if error.offered is not None:
+                check_code(error.code, f"a login with {login.mechanism}", f"it accepts {', '.join(error.offered) or 'none on this port'}")
+            if login.mechanism != OAUTHBEARER:
+                check_code(error.code, "the login", "check user and password")
+            self._tokens.on_refused()
+            raise ConnectionError("it refuses the issuer's token; check the scope, and the issuer and audience that the source expects") from None
 
     async def _exchange(self, receiver: _Receiver, request: Message, response: type[Response], version: int) -> Response:
-        self._correlation_id = (self._correlation_id + 1) & 0x7FFFFFFF
-        tags = b"\0" if version >= APIS[request.api_key].first_flexible_version else b""
-        frame = struct.pack(">hhih", request.api_key, version, self._correlation_id, len(CLIENT_ID)) + CLIENT_ID + tags + request.encode(version)
-        body = None if receiver.closed else await _round_trip(receiver, len(frame).to_bytes(4, "big") + frame)
-        if body is None or int.from_bytes(body[:4], "big") != self._correlation_id:
+        session, now_s = self._session, asyncio.get_running_loop().time
+        body = None if receiver.closed else await _round_trip(receiver, session.encode(request, version), SILENCE_S + session.throttled_s(now_s()))
+        if body is None:
             raise ConnectionError("the connection ended without a valid response; the broker has stopped, or expects another security.protocol")
-        return response.decode(body, 4 + len(tags), version)[0]
+        return session.decode(body, response, version, now_s())
 
 
-async def _round_trip(receiver: _Receiver, frame: bytes) -> bytearray | None:
+async def _round_trip(receiver: _Receiver, frame: bytes, silence_s: float) -> bytearray | None:
     """Only silence is a timeout: a large response may take long on a slow link."""
     response = receiver.response = asyncio.get_running_loop().create_future()
     receiver.transport.write(frame)
     seen_bytes = -1
     while not response.done():
         if seen_bytes == receiver.received_bytes:
-            raise TimeoutError(f"no response for {SILENCE_S:g} s")
+            raise TimeoutError(f"no response for {silence_s:g} s")
         seen_bytes = receiver.received_bytes
-        await asyncio.wait([response], timeout=SILENCE_S)
+        await asyncio.wait([response], timeout=silence_s)
     body: bytearray | None = response.result()
     return body
