@@ -49,12 +49,12 @@ def code_name(code: int) -> str:
 
 
 class RefusedError(Exception):
-    """A broker returned an error. `code` is Kafka's."""
+    """A broker returned an error. `code` is Kafka's, and `message` is the text that came with it."""
 
     def __init__(self, what: str, code: int, message: str | None = None) -> None:
+        self.code, self.message = code, message
         name, message = code_name(code), message or _REASONS.get(code)
         super().__init__(f"{what}: {message} ({name})" if message and message != name else f"{what}: {name}")
-        self.code = code
 
 
 class UnreachableError(Exception):

@@ -57,13 +57,13 @@ def _groups_of(client: Client, node: int) -> list[list_groups.ListedGroup] | Non
     return answer.groups
 
 
-def committed(client: Client, group: str, places: Iterable[Place] | None = None, node: int | None = None) -> dict[Place, int]:
-    """Committed offsets of a group, of all partitions without `places`. `node`: its coordinator, if known."""
+def committed(client: Client, group: str, places: Iterable[Place] | None = None, node: int | None = None, stable: bool = False) -> dict[Place, int]:
+    """Committed offsets of a group, of all partitions without `places`. `node`: its coordinator, if known. `stable` waits for transactions."""
     topics: dict[str, offset_fetch.OffsetFetchRequestTopic] | None = None if places is None else {}
     for name, number in places or ():
         assert topics is not None
         topics.setdefault(name, offset_fetch.OffsetFetchRequestTopic(name=name)).partition_indexes.append(number)
-    request = offset_fetch.OffsetFetchRequest(group_id=group, topics=None if topics is None else list(topics.values()))
+    request = offset_fetch.OffsetFetchRequest(group_id=group, topics=None if topics is None else list(topics.values()), require_stable=stable)
 
     def attempt() -> dict[Place, int]:
         place = client.coordinator(group) if node is None else client.broker(node)

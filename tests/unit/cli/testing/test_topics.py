@@ -1,16 +1,23 @@
-"""Reading from a test cluster while leaders change."""
+"""Retries of a test cluster's own requests."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
 
 from broker.errors import ErrorCode
-from broker.protocol._generated.list_offsets import ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse
-from cli.testing.topics import _earliest, _retry
+from cli.testing.clusters import ClusterError
+from cli.testing.topics import Topics
+from client.errors import RefusedError
+
+TOPICS = Topics(SimpleNamespace(running=lambda: [SimpleNamespace(node_id=1)]))
 
 
-def test_a_new_leader_that_does_not_serve_yet_is_asked_again():
-    answers = [ListOffsetsPartitionResponse(error_code=ErrorCode.OFFSET_NOT_AVAILABLE), ListOffsetsPartitionResponse(offset=7)]
+@pytest.mark.parametrize("code", [ErrorCode.OFFSET_NOT_AVAILABLE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION])
+def test_a_new_leader_that_does_not_serve_yet_is_asked_again(code):
+    assert TOPICS._retry("records", Mock(side_effect=[RefusedError("offsets", code), 7])) == 7
 
-    def send(*_):
-        return ListOffsetsResponse(topics=[ListOffsetsTopicResponse(name="orders", partitions=[answers.pop(0)])])
 
-    assert _retry("records", lambda: _earliest(SimpleNamespace(send=send), "orders", 0)) == 7
+def test_appended_records_are_not_sent_again():
+    with pytest.raises(ClusterError, match="produce: NOT_ENOUGH_REPLICAS_AFTER_APPEND"):
+        TOPICS._retry("produce", Mock(side_effect=[RefusedError("write", ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND), 7]))
