@@ -27,6 +27,8 @@ from raft.address import host_of, join_address, split_address
 PATH = "/live"
 WAITING_MAX = 500
 """Connections that wait for the process. Further ones are refused."""
+_BUILT = Path(__file__).parents[1] / "gateway/console/static"
+_HEAD = '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width"><title>Chronik: live records</title>'
 _ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -97,9 +99,9 @@ class LiveFeed:
 
 
 def page_routes() -> APIRouter:
-    """The page that shows the feed in a browser. It contains no data; its WebSocket has the access checks."""
-    text = Path(__file__).with_name("live.html").read_text()
-    script = text.partition("<script>")[2].partition("</script>")[0]
+    """The page that shows the feed in a browser, built from web/src/live. It contains no data; its WebSocket has the access checks."""
+    style, script = ((_BUILT / name).read_text("utf-8") for name in ("console.css", "live.js"))
+    text = f'{_HEAD}<style>{style}</style><script type="module">{script}</script>'
     digest = b64encode(sha256(script.encode()).digest()).decode()
     # Records are other people's text. Even if one got into the page as HTML, its scripts would not run.
     policy = f"default-src 'none'; script-src 'sha256-{digest}'; style-src 'unsafe-inline'; connect-src 'self' ws: wss:; frame-ancestors 'none'"

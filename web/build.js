@@ -14,7 +14,7 @@ function notices() {
 }
 
 const { outputFiles } = await build({
-  entryPoints: { console: "src/main.tsx", index: "src/index.html", icon: "src/icon.svg" },
+  entryPoints: { console: "src/main.tsx", live: "src/live/page.tsx", index: "src/index.html", icon: "src/icon.svg" },
   loader: { ".html": "copy", ".svg": "copy", ".woff2": "file" },
   banner: { js: "// Generated from web/ by `make console`. Licences: NOTICES.txt" },
   assetNames: "[name]",

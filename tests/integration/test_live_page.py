@@ -25,7 +25,7 @@ def page() -> Iterator[Page]:
     expect.set_options(timeout=30_000)
     errors: list[Error] = []
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM) as browser:
-        opened = browser.new_page(viewport={"width": 1000, "height": 500}, permissions=["clipboard-read", "clipboard-write"])
+        opened = browser.new_page(viewport={"width": 1000, "height": 680})
         opened.on("pageerror", lambda error: errors.append(error))
         yield opened
     assert errors == []
@@ -33,29 +33,31 @@ def page() -> Iterator[Page]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    with ProcessCluster(tmp_path / "nodes", 1) as running:
+    with ProcessCluster(tmp_path / "nodes", 1, {"CHRONIK_ADMIN__CONSOLE": "off"}) as running:
         yield running
 
 
 def show_orders(page: Page, cluster: ProcessCluster) -> None:
     page.goto(f"http://127.0.0.1:{cluster.nodes[1].admin}/live")
     page.get_by_label("Start").select_option("beginning")
-    page.get_by_label("orders").check()
+    page.get_by_role("button", name="orders").click()
 
 
 def test_records_are_shown_filtered_and_paused(cluster: ProcessCluster, page: Page) -> None:
     topic, producer = make_topic(cluster, "orders", replicas=1), producer_of(cluster)
     make_topic(cluster, "payments", replicas=1)
-    values = page.locator("article > :last-child")
+    values = page.locator("td.value")
     show_orders(page, cluster)
-    expect(page.get_by_role("checkbox")).to_have_count(2)
+    expect(page.locator(".topics button")).to_have_count(2)
     produce(producer, topic, [b"<img src=x onerror=alert(1)>", b'{"id": 1, "customer": {"name": "Ann", "city": "Bern"}}'])
-    expect(values).to_have_text(['{"id":1,"customer":{"name":"Ann","city":"Bern"}}', "<img src=x onerror=alert(1)>"])
+    expect(values).to_have_text(['{"id": 1, "customer": {"name": "Ann", "city": "Bern"}}', "<img src=x onerror=alert(1)>"])
 
-    page.locator("summary").click()
-    expect(page.get_by_text("id: 1")).to_be_visible()
+    opener = page.locator("td button").first
+    opener.click()
+    expect(page.locator("pre .name").first).to_have_text('"id"')
     if picture := os.environ.get("CHRONIK_SCREENSHOT"):
         page.screenshot(path=picture)
+    opener.click()
 
     page.get_by_role("button", name="Pause").click()
     produce(producer, topic, [b'{"id": 9007199254740993}'])
@@ -66,11 +68,12 @@ def test_records_are_shown_filtered_and_paused(cluster: ProcessCluster, page: Pa
 
     page.get_by_label("Filter").fill("$.id>1")
     page.keyboard.press("Enter")
-    expect(values).to_have_text(['{"id":9007199254740993}'])
+    expect(values).to_have_text(['{"id": 9007199254740993}'])
 
-    page.get_by_role("article").get_by_role("button").click()
-    command = page.evaluate("navigator.clipboard.readText()")
+    opener.click()
+    command = page.get_by_text("kraft-ctl consume").inner_text()
     assert '{"id": 9007199254740993}' in kraft_ctl(cluster, *command.split()[1:]).stdout
+    assert cluster.nodes[1].get("/console/")[0] == 404
     assert cluster.surprises() == []
 
 
@@ -86,4 +89,4 @@ def test_the_page_asks_for_a_login(tmp_path: Path, page: Page) -> None:
             page.get_by_label("User").fill("ann")
             page.get_by_label("Password").fill(password)
             page.get_by_role("button", name="Log in").click()
-        expect(page.get_by_role("article")).to_contain_text("secret")
+        expect(page.locator("td.value")).to_contain_text("secret")

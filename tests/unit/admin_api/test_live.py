@@ -36,5 +36,5 @@ async def test_with_tls_the_process_uses_the_name_that_clients_get(own: dict[str
 async def test_the_page_runs_only_its_own_script() -> None:
     (route,) = page_routes().routes
     response = await route.endpoint()  # type: ignore[attr-defined]
-    assert b"<script>" in response.body
+    assert response.body.count(b"</script>") == 1
     assert "default-src 'none'; script-src 'sha256-" in response.headers["content-security-policy"]

@@ -1,14 +1,14 @@
-import { ChevronDown, ChevronRight, Download, Pause, Play } from "lucide-preact";
+import { Download, Pause, Play } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { apiUrl } from "../api";
-import { bytes, count, counted, moment } from "../format";
+import { count, counted, moment } from "../format";
 import { setQuery, useRoute } from "../router";
 import { Input, Select, valuesOf } from "../ui/forms";
-import { Badge, Card } from "../ui/layout";
+import { Card } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
-import { type Column, numbers, Table } from "../ui/table";
 import { RecordDetails } from "./details";
-import { type Data, idOf, type Offsets, type Row, type Search, useRecords } from "./search";
+import { idOf, type Offsets, type Row, type Search, useRecords } from "./search";
+import { RecordTable } from "./table";
 
 /** The records of a topic. With `group`, only the dead letters of that group. */
 export function Records({ topic, group }: { topic: string; group?: string }) {
@@ -58,47 +58,22 @@ function SearchForm({ search, live, searched }: { search: Search; live: boolean;
   );
 }
 
-function Preview({ format, text }: Data) {
-  if (format === "null") return <span class="muted">null</span>;
-  return (
-    <>
-      {format !== "text" && <Badge tone={format === "schema" ? "accent" : "plain"}>{format}</Badge>} <code>{text}</code>
-    </>
-  );
-}
-
 function Results({ search, live }: { search: Search; live: boolean }) {
   const [positions, setPositions] = useState<Offsets[]>([]);
   const { open } = useRoute().query;
   const found = useRecords(search, positions.at(-1), live, open);
-  function opener(row: Row) {
-    const isOpen = idOf(row) === open;
-    return (
-      <button type="button" class="link" aria-expanded={isOpen} onClick={() => setQuery({ open: isOpen ? "" : idOf(row) })}>
-        {isOpen ? <ChevronDown /> : <ChevronRight />}
-        {moment(row.timestamp)}
-      </button>
-    );
-  }
-  const columns: Column<Row>[] = [
-    { title: "Time", show: opener },
-    numbers("Partition", (row) => row.partition),
-    numbers("Offset", (row) => row.offset),
-    { title: "Key", show: (row) => <Preview {...row.key} />, class: "clip key" },
-    { title: "Value", show: (row) => <Preview {...row.value} />, class: "clip value" },
-    numbers("Size", (row) => row.key.size_bytes + row.value.size_bytes, bytes),
-  ];
-  const below = (row: Row) => idOf(row) === open && <RecordDetails topic={search.topic} partition={row.partition} offset={row.offset} />;
+  const details = (row: Row) => <RecordDetails topic={search.topic} partition={row.partition} offset={row.offset} />;
   return (
     <Load from={found}>
       {({ records, next, scanned, unavailable }) => (
         <>
           {unavailable.length > 0 && <Notice tone="warn" title={`Partitions without a leader are left out: ${unavailable.join(", ")}`} />}
-          <Table
+          <RecordTable
             rows={records}
-            columns={columns}
             id={idOf}
-            below={below}
+            open={open}
+            setOpen={(open) => setQuery({ open })}
+            details={details}
             empty={
               <Empty title={next ? "No match so far" : "No records"}>
                 {next ? "Next continues the search." : "Change the search, or wait for new ones with the live tail."}
@@ -109,7 +84,10 @@ function Results({ search, live }: { search: Search; live: boolean }) {
             <span>
               {counted(records.length, "record")}
               {search.filter && ` of ${count(scanned)} searched`}
-              {live && (records.some(below) ? " · the live tail waits while a record is open" : " · live; a busy topic has more than these")}
+              {live &&
+                (records.map(idOf).includes(open ?? "")
+                  ? " · the live tail waits while a record is open"
+                  : " · live; a busy topic has more than these")}
             </span>
             <button type="button" disabled={!positions.length} onClick={() => setPositions(positions.slice(0, -1))}>
               Previous

@@ -1,0 +1,41 @@
+// The table of records in the console and at /live. One row at a time is open and shows its details.
+import { ChevronDown, ChevronRight } from "lucide-preact";
+import type { ComponentChildren as Children } from "preact";
+import { bytes, moment } from "../format";
+import { Badge } from "../ui/layout";
+import { type Column, numbers, Table } from "../ui/table";
+import type { Data, Row } from "./search";
+
+type Props<T> = { rows: T[]; id: (row: T) => string; topic?: (row: T) => string; empty?: Children };
+type Opening<T> = { open?: string; setOpen: (id: string) => void; details: (row: T) => Children };
+
+function Preview({ format, text }: Data) {
+  if (format === "null") return <span class="muted">null</span>;
+  return (
+    <>
+      {format !== "text" && <Badge tone={format === "schema" ? "accent" : "plain"}>{format}</Badge>} <code>{text}</code>
+    </>
+  );
+}
+
+export function RecordTable<T extends Row>({ rows, id, topic, empty, open, setOpen, details }: Props<T> & Opening<T>) {
+  function opener(row: T) {
+    const isOpen = id(row) === open;
+    return (
+      <button type="button" class="link" aria-expanded={isOpen} onClick={() => setOpen(isOpen ? "" : id(row))}>
+        {isOpen ? <ChevronDown /> : <ChevronRight />}
+        {moment(row.timestamp)}
+      </button>
+    );
+  }
+  const columns: Column<T>[] = [
+    { title: "Time", show: opener },
+    ...(topic ? [{ title: "Topic", value: topic }] : []),
+    numbers("Partition", (row) => row.partition),
+    numbers("Offset", (row) => row.offset),
+    { title: "Key", show: (row) => <Preview {...row.key} />, class: "clip key" },
+    { title: "Value", show: (row) => <Preview {...row.value} />, class: "clip value" },
+    numbers("Size", (row) => row.key.size_bytes + row.value.size_bytes, bytes),
+  ];
+  return <Table rows={rows} columns={columns} id={id} empty={empty} below={(row) => id(row) === open && details(row)} />;
+}
