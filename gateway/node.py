@@ -39,7 +39,7 @@ class Node:
         if known is not None:
             return known
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]]
-        certificate = scope.get("state", {}).get("certificate") or b""
+        certificate = scope.get("certificate") or b""
         request = {name: scope[name] for name in ("client", "server", "scheme", "method", "path")}
         return msgspec.convert(self.ask("identify", request=request, headers=headers, certificate=certificate.hex()), Caller)
 
