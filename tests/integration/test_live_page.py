@@ -33,7 +33,7 @@ def page() -> Iterator[Page]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    with ProcessCluster(tmp_path / "nodes", 1, {"CHRONIK_ADMIN__CONSOLE": "off"}) as running:
+    with ProcessCluster(tmp_path / "nodes", 1, {"CHRONIK_ADMIN_CONSOLE": "off"}) as running:
         yield running
 
 

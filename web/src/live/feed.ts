@@ -1,5 +1,5 @@
 // Records from the WebSocket of the live feed. After a pause or a broken connection, it continues where it was.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Long, parseExact } from "../json";
 import type { Data, Offsets, Place, Row } from "../records/search";
 
@@ -19,7 +19,7 @@ export type Subscription = { topics: string[]; from: string; filter: string };
 
 function dataOf(text?: string | null, base64?: string): Data {
   if (base64 !== undefined) return { format: "base64", text: base64, size_bytes: atob(base64).length, cut: false };
-  return { format: text == null ? "null" : "text", text: text ?? "", size_bytes: new TextEncoder().encode(text ?? "").length, cut: false };
+  return { format: text == null ? "null" : "text", text: text ?? "null", size_bytes: new TextEncoder().encode(text ?? "").length, cut: false };
 }
 
 function openSocket(): WebSocket {
@@ -33,7 +33,7 @@ export function useFeed(subscription: Subscription, paused: boolean, login?: obj
   const [state, setState] = useState({ rows: [] as LiveRow[], shown: 0, skipped: 0, problem: "", gaps: {} as Offsets, denied: false });
   const [attempt, setAttempt] = useState(0);
   const kept = useRef<{ position?: Offsets; admitted?: boolean }>({}).current;
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (paused) return;
     const socket = openSocket();
     const report = (problem: string, denied = false) => setState((old) => ({ ...old, problem, denied }));

@@ -6,6 +6,8 @@ import { Badge } from "../ui/layout";
 import { type Column, numbers, Table } from "../ui/table";
 import type { Data, Row } from "./search";
 
+const PREVIEW_CHARACTERS = 1000;
+
 type Props<T> = { rows: T[]; id: (row: T) => string; topic?: (row: T) => string; empty?: Children };
 type Opening<T> = { open?: string; setOpen: (id: string) => void; details: (row: T) => Children };
 
@@ -13,7 +15,7 @@ function Preview({ format, text }: Data) {
   if (format === "null") return <span class="muted">null</span>;
   return (
     <>
-      {format !== "text" && <Badge tone={format === "schema" ? "accent" : "plain"}>{format}</Badge>} <code>{text}</code>
+      {format !== "text" && <Badge tone={format === "schema" ? "accent" : "plain"}>{format}</Badge>} <code>{text.slice(0, PREVIEW_CHARACTERS)}</code>
     </>
   );
 }
@@ -30,7 +32,7 @@ export function RecordTable<T extends Row>({ rows, id, topic, empty, open, setOp
   }
   const columns: Column<T>[] = [
     { title: "Time", show: opener },
-    ...(topic ? [{ title: "Topic", value: topic }] : []),
+    ...(topic ? [{ title: "Topic", show: (row: T) => <Badge>{topic(row)}</Badge> }] : []),
     numbers("Partition", (row) => row.partition),
     numbers("Offset", (row) => row.offset),
     { title: "Key", show: (row) => <Preview {...row.key} />, class: "clip key" },
