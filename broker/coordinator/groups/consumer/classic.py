@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.consumer.config import may_convert
 from broker.coordinator.groups.consumer.conversion import read_subscription, stored_members, write_assignment
+from broker.coordinator.groups.consumer.epochs import REBALANCE
 from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.consumer.member import Member, Progress
-from broker.coordinator.groups.epochs import REBALANCE
 from broker.coordinator.groups.kinds import ClassicRequests
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Protocol, SyncResult
 from broker.coordinator.groups.rebalance import MEMBER_ID_PREFIX_MAX, METADATA_BYTES_MAX, SyncRequest

@@ -13,10 +13,10 @@ from broker.coordinator.groups.consumer import records
 from broker.coordinator.groups.consumer.assignors import ASSIGNORS, pools_of
 from broker.coordinator.groups.consumer.config import may_convert, members_max, offered_assignors
 from broker.coordinator.groups.consumer.conversion import members_of
+from broker.coordinator.groups.consumer.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, Current, Details, Member, Partition, Progress
 from broker.coordinator.groups.consumer.records import RecordType
 from broker.coordinator.groups.consumer.subscriptions import Subscriptions, discount
-from broker.coordinator.groups.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.group import Group
 from broker.coordinator.groups.managed_group import Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.members import MEMBER_BYTES

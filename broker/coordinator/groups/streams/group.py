@@ -10,9 +10,9 @@ from contextlib import suppress
 from functools import partial
 
 from broker.coordinator.groups.config import MEMBERS_MAX
+from broker.coordinator.groups.consumer.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, Progress
 from broker.coordinator.groups.consumer.records import read_epoch, write_epoch
-from broker.coordinator.groups.epochs import REBALANCE, SESSION, EpochGroup
 from broker.coordinator.groups.group import Group
 from broker.coordinator.groups.managed_group import Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.members import MEMBER_BYTES

@@ -9,19 +9,27 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
-from broker.coordinator.groups.consumer import member as consumer
+from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, Surroundings
 from broker.coordinator.groups.records import StoredOffset
-from broker.coordinator.groups.streams import member as streams
 from broker.errors import ErrorCode, KafkaError
 from broker.settings.groups import GroupSettings
 
 SESSION, REBALANCE = "session", "rebalance"
 """Timers of a member: for its next heartbeat, and for what the coordinator has asked it to do."""
 
-M = TypeVar("M", bound=consumer.Member | streams.Member)
+
+class EpochMember(Protocol):
+    member_id: str
+    details: Any  # has instance_id and rebalance_timeout_ms
+    current: Any  # has epoch and previous_epoch
+
+    def has_reached(self, target_epoch: int) -> bool: ...
+
+
+M = TypeVar("M", bound=EpochMember)
 
 
 class EpochGroup(ManagedGroup, Generic[M]):
@@ -45,7 +53,7 @@ class EpochGroup(ManagedGroup, Generic[M]):
         """Raise KafkaError unless the member has held these partitions from `epoch` until now (KIP-1251)."""
 
     def _is_replaceable(self, static: M) -> bool:
-        return static.current.epoch == consumer.STATIC_LEAVE_EPOCH
+        return bool(static.current.epoch == STATIC_LEAVE_EPOCH)
 
     def settings(self) -> GroupSettings:
         return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings)
@@ -64,7 +72,7 @@ class EpochGroup(ManagedGroup, Generic[M]):
 
         A client that has missed a response has the previous epoch. It is accepted if the member still holds all that the client reports.
         """
-        if epoch == consumer.JOIN_EPOCH:
+        if epoch == JOIN_EPOCH:
             return self._predecessor(member_id, instance_id)
         member = self.member(member_id, instance_id)
         if epoch == member.current.epoch or (epoch == member.current.previous_epoch and holds_owned(member)):
