@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from broker.errors import ErrorCode
+from broker.network.turns import CpuMeter
 from broker.node.apis import SERVED_APIS
 from broker.protocol._generated import share_acknowledge, share_fetch
 from broker.protocol._generated.incremental_alter_configs import AlterableConfig, AlterConfigsResource, IncrementalAlterConfigsRequest
@@ -17,6 +18,7 @@ class Wire:
         self.process, self.clock = process, process.clock
         side = process.node._clients
         side.dispatcher._now_ns = now_ns = lambda: 1000 * process.cluster.scheduler.now_us
+        side.dispatcher.cpu = side.listener.cpu = CpuMeter(None)
         for route in side.dispatcher._routes.values():
             route.now_ns = now_ns
         self.clock.run(lambda: setattr(self, "client", Client(side.listener, self.clock)))
