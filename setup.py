@@ -241,7 +241,7 @@ if __name__ == "__main__":
             *(f"{BELOW}.{name}" for name in find_packages(include=[*PACKAGES, *(f"{package}.*" for package in PACKAGES)])),
         ],
         package_dir={BELOW: ""},
-        package_data={"chronik": ["py.typed"], f"{BELOW}.admin_api": ["live.html"], f"{BELOW}.gateway.console": ["static/*"]},
+        package_data={"chronik": ["py.typed"], f"{BELOW}.gateway.console": ["static/*"]},
         ext_modules=extensions(),
         cmdclass={"build_ext": BuildExtensions},
     )
