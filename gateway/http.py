@@ -58,8 +58,10 @@ class HttpServer:
         protocol: Callable[..., asyncio.Protocol] = self._config.http_protocol_class
         if connection.family != socket.AF_UNIX:  # the admin port has applied the limits to the requests that it forwards
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            protocol = self._limited or await asyncio.to_thread(self._with_limits)
-            self._limited = protocol
+            if self._limited is None:
+                limited = await asyncio.to_thread(self._with_limits)
+                self._limited = limited
+            protocol = self._limited
         create = partial(protocol, config=self._config, server_state=self._state, app_state={"handover": handover})
         context = self._context(handover["tls"]) if handover.get("tls") else None
         await asyncio.get_running_loop().connect_accepted_socket(create, connection, ssl=context)
