@@ -16,7 +16,7 @@ HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
 
 
-@pytest.fixture(scope="module", params=[FORMAT_1, "c7e7c31e"])
+@pytest.fixture(scope="module", params=[FORMAT_1, "c7e7c31e", "54cb00bf"])
 def release(request):
     return request.param
 
