@@ -1,7 +1,8 @@
 """Lost leaderships of three nodes that get a small share of a core each, under clients: `python -m benchmarks.starved`.
 
 A node is stopped (SIGSTOP) whenever it has used more than its share, as under a container's limit. A producer writes to all partitions, a consumer
-reads them, and other clients create and delete topics. No node fails, so every lost leadership is a mistake. The exit code is 1 if there is one.
+reads them, and other clients create and delete topics. No node fails, so every lost leadership is a mistake.
+The exit code is 1 if there is one, or if a write has failed.
 """
 
 from __future__ import annotations
@@ -43,9 +44,10 @@ def cpu_seconds(process: psutil.Process) -> float:
 class Run:
     """The limit and the clients. Each runs on a thread until `ended` is set."""
 
-    def __init__(self, system: Chronik, partitions: int) -> None:
+    def __init__(self, system: Chronik, partitions: int, idempotent: bool) -> None:
         self.system = system
         self.partitions = partitions
+        self.idempotent = idempotent
         self.ended = threading.Event()
         self.done: Counter[str] = Counter()
         self.nodes = [psutil.Process(pid) for pid in system.pids().values()]
@@ -63,7 +65,7 @@ class Run:
                 node.resume()
 
     def produce(self) -> None:
-        producer = Producer({**self.settings, "enable.idempotence": True})
+        producer = Producer({**self.settings, "enable.idempotence": self.idempotent})
         numbers = count()
 
         def delivered(error: object, _: object) -> None:
@@ -132,6 +134,7 @@ def main() -> None:
     parser.add_argument("--share", type=float, default=0.1, help="of a core, for each node")
     parser.add_argument("--partitions", type=int, default=1000)
     parser.add_argument("--admins", type=int, default=4, help="clients that create and delete topics")
+    parser.add_argument("--idempotent", action=argparse.BooleanOptionalAction, default=True, help="limits the requests in flight to five per node")
     parser.add_argument("--program", help="command line of another version's chronik-server")
     parser.add_argument("--directory", type=Path, help="a new directory that keeps the data and logs")
     arguments = parser.parse_args()
@@ -141,7 +144,7 @@ def main() -> None:
     with TemporaryDirectory() as directory:
         try:
             system.start(arguments.directory or Path(directory))
-            kept = measure(Run(system, arguments.partitions), arguments.share, arguments.seconds, arguments.admins)
+            kept = measure(Run(system, arguments.partitions, arguments.idempotent), arguments.share, arguments.seconds, arguments.admins)
         finally:
             children.stop_all()
     raise SystemExit(0 if kept else 1)
