@@ -129,7 +129,7 @@ def test_the_limit_of_idle_time(fail_once: FailOnce) -> None:
     client = server.client()
     fail_once(Connection, "sweep")
     server.listener._sweeping = True
-    repeat(1, lambda _: server.listener._sweep())
+    repeat(1, lambda _: server.listener._sweep(server.clock.now))
     server.clock.advance(1_000_000)
     assert client.transport.closing
 
