@@ -273,7 +273,11 @@ class AdminConfig:
     authentication: bool = key(Kind.BOOL, True, "false: everyone who reaches the admin port may change the cluster, without a token.")
     trust_loopback: bool = key(Kind.BOOL, False, "true: programs and proxies on this machine need no token, even with a token or logins.")
     console: str = key(Kind.TEXT, "on", "The web console at /console/.", choices=("on", "read-only", "off"))
-    logins: bool = key(Kind.BOOL, True, "false: the admin port accepts only tokens. Also so if unset and Kafka is harder to reach.")
+    logins: bool = key(
+        Kind.BOOL,
+        True,
+        "Whether users may log in to the admin port. If unset, they may not where Kafka clients need a certificate or can reach fewer addresses.",
+    )
     protect_reading: bool = key(Kind.BOOL, False, "true: reading needs a token or a login, too, also for /metrics. Probes stay open.")
     kafka_exporter_metrics: bool = key(Kind.BOOL, False, "Also export metrics with the names of kafka_exporter.")
     socket: Path | None = None
