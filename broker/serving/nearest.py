@@ -51,6 +51,7 @@ def nearest_reads(services: Services, request: Request, rack: str) -> NearestRea
     """
     broker = services.broker
     near = {one.node_id for one in services.brokers(request).values() if one.rack == rack and one.feature_level >= FOLLOWER_READS}
+    near &= broker.administration.alive()  # A follower that has just stopped still counts as current for an election timeout.
     if broker.node_id in near or (near and broker.settings.get(REPLICA_SELECTOR)):
         return NearestReads(services, near)
     return None

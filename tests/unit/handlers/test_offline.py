@@ -1,8 +1,12 @@
 """Responses name the brokers that are down as offline, for every client."""
 
+from types import SimpleNamespace
+
 from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from broker.protocol._generated.describe_topic_partitions import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
 from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from broker.serving.nearest import nearest_reads
+from broker.settings.broker import REPLICA_SELECTOR
 from tests.unit.handlers.fakes import World
 
 
@@ -30,3 +34,12 @@ def test_an_unreachable_broker_is_listed_while_it_leads():
     world.broker.add_topic("events", elsewhere=[0])
     world.broker.administration.running = frozenset({1})
     check_responses(world.client(), [1, 2], [])
+
+
+def test_no_consumer_is_sent_to_a_follower_that_has_just_stopped():
+    world = World()
+    world.broker.settings = {REPLICA_SELECTOR: "RackAwareReplicaSelector"}
+    request = SimpleNamespace(connection=world.client().connection)
+    assert nearest_reads(world.services, request, "b") is not None
+    world.broker.administration.running = frozenset({1})
+    assert nearest_reads(world.services, request, "b") is None
