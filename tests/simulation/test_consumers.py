@@ -18,7 +18,7 @@ MUTANTS = {
 
 @pytest.mark.slow
 def test_seeds():
-    counts = sum((run_seed(seed, CONSUMERS).counts for seed in range(12)), Counter())
+    counts = sum((run_seed(seed, CONSUMERS).counts for seed in range(15)), Counter())
     assert [name for name in EFFECTS if not counts[name]] == []
 
 
