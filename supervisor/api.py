@@ -79,6 +79,7 @@ def create_app(supervisor: Supervisor, config: AdminConfig, local: LocalToken | 
     async def health() -> Response:
         """200 while all workers serve clients, else 503 with their names."""
         down = [worker.failed or f"{worker.name} is {worker.status}" for worker in supervisor.workers if not worker.ready.is_set()]
+        down += sorted({f"listener {name} is closed" for worker in supervisor.workers for name in worker.closed_listeners})
         return answer({"status": "unhealthy" if down else "healthy", "reasons": down}, 503 if down else 200)
 
     @app.get("/events")

@@ -28,6 +28,7 @@ class Report(msgspec.Struct, frozen=True):
     produce_responses: int = 0
     produce_seconds: float = 0.0
     secured: bool | None = None
+    closed_listeners: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,6 +55,7 @@ class Worker:
         self.failed = ""
         self.exit_code: int | None = None
         self.leaving = self.secured = False
+        self.closed_listeners: tuple[str, ...] = ()
         self._config, self._exits, self._events = config, exits, events
         self._process: WorkerProcess | None = None
         self._now = asyncio.get_running_loop().time
@@ -157,6 +158,7 @@ class Worker:
         self.checked, self._misses = timestamp(), 0
         if report.secured is not None:
             self.secured = report.secured
+        self.closed_listeners = report.closed_listeners
         if not report.ready:
             self.ready.clear()
             return

@@ -131,7 +131,7 @@ def test_nodes_whose_disks_are_all_full_pass_the_probe_of_the_chart_and_serve_co
         def full():
             producer.produce("orders", bytes(100_000))
             producer.flush(0.5)
-            return all("chronik_wal_disk_full 1" in node.get("/metrics")[1] for node in cluster.nodes.values())
+            return all("chronik_wal_disk_full 1.0" in node.get("/metrics")[1] for node in cluster.nodes.values())
 
         wait_until("all disks to be full", full)
         producer.purge()

@@ -235,6 +235,7 @@ class NodeView:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
             "ready": self.ready(["listener_closed"])[0] == 200,  # the supervisor would otherwise never finish its start
+            "closed_listeners": [one.name for one in self._base.config.listeners if one.closed],
             "secured": self.secured(),
             "incarnation": self._base.incarnation,
             "requests": sum(api.requests for api in apis),

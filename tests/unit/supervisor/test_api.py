@@ -109,3 +109,12 @@ async def test_reports_tell_that_the_cluster_is_secured_before_any_change_is_req
             await supervisor.workers[0].heartbeat()
         async with httpx.AsyncClient(transport=httpx.ASGITransport(create_app(supervisor, AdminConfig())), base_url="http://localhost") as client:
             assert (await client.post("/restart")).status_code == 401
+
+
+async def test_workers_with_a_closed_listener_start_but_are_not_healthy(stand_ins):
+    stand_ins.respond("load", ready=True, closed_listeners=["OUTER"])
+    async with stand_ins.running(2, WorkersConfig()) as supervisor:
+        transport = httpx.ASGITransport(create_app(supervisor, AdminConfig()))
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+            found = await client.get("/health")
+    assert (found.status_code, found.json()["reasons"]) == (503, ["listener OUTER is closed"])
