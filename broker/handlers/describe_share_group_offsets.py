@@ -19,7 +19,7 @@ from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
-from broker.shares.positions import Position
+from broker.shares.jobs import Position
 
 
 async def handle(services: Services, request: Request, body: DescribeShareGroupOffsetsRequest) -> DescribeShareGroupOffsetsResponse:

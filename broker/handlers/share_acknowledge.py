@@ -18,7 +18,7 @@ from broker.protocol._generated.share_acknowledge import (
 from broker.serving.api import WHOLE_BYTES, Api, only_code
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
-from broker.serving.shares import SHARE_CONSUMER, ShareRequest, named_partitions, topic_and_index
+from broker.serving.shares import ELEMENTS_MAX, SHARE_CONSUMER, ShareRequest, named_partitions, topic_and_index
 from broker.shares.sessions import CLOSE, OPEN
 
 
@@ -55,5 +55,6 @@ API = Api(
     on_error=lambda body, code, message: ShareAcknowledgeResponse(error_code=code, error_message=message or None),
     error_body=only_code(ShareAcknowledgeResponse),
     steady=True,
+    elements_max=ELEMENTS_MAX,
     urgent_bytes=WHOLE_BYTES,
 )

@@ -25,16 +25,27 @@ from broker.protocol._generated.share_fetch import (
 from broker.serving.api import WHOLE_BYTES, Api, only_code
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
-from broker.serving.shares import NO_PROBLEM, SHARE_CONSUMER, Problem, ShareRequest, named_partitions, partition_id_of, problem_of, topic_and_index
+from broker.serving.shares import (
+    ELEMENTS_MAX,
+    NO_PROBLEM,
+    RESPONSE_RECORDS_MAX,
+    SHARE_CONSUMER,
+    Problem,
+    ShareRequest,
+    named_partitions,
+    partition_id_of,
+    problem_of,
+    topic_and_index,
+)
 from broker.settings import int_setting
+from broker.shares.delivery import Delivery, Demand
 from broker.shares.loading import READS_MAX
-from broker.shares.queue import Delivery, Demand
 from broker.shares.queues import PartitionQueues
 from broker.shares.sessions import CLOSE, OPEN
 from wal.entry import GroupId
 
 RECORD_LIMIT = 1
-"""The acquire mode that keeps to `max_records`. Mode 0 completes the last batch."""
+"""The acquire mode that fills `max_records`. Mode 0 prefers to end with a whole batch. Neither exceeds it."""
 RESPONSE_BYTES_MAX, SHORT_BYTES = 4 << 20, 256 << 10
 """The second limit applies while memory is short."""
 TURN_NS_MAX = 2_000_000
@@ -67,7 +78,9 @@ class _PendingFetch:
         self._share = share
         self._body = body
         self._reply = reply
-        self._demand = Demand(share.session.member, body.max_records, body.max_bytes, body.share_acquire_mode == RECORD_LIMIT)
+        self._demand = Demand(
+            share.session.member, min(body.max_records, RESPONSE_RECORDS_MAX), body.max_bytes, body.share_acquire_mode == RECORD_LIMIT
+        )
         self._bytes_min = body.min_bytes if body.min_bytes > 1 and body.max_wait_ms > 0 else 0
         self._offered: dict[GroupId, int] = {}
         self._due: OrderedDict[GroupId, None] = OrderedDict()
@@ -192,7 +205,7 @@ class _PendingFetch:
         leader_id, leader_epoch = self._share.hint(partition_id, result.error_code, result.acknowledge_error_code)
         result.current_leader = LeaderIdAndEpoch(leader_id=leader_id, leader_epoch=leader_epoch)
         if (delivery := self._deliveries.get(partition_id)) is not None:
-            result.records = delivery.batches[0] if len(delivery.batches) == 1 else b"".join(delivery.batches)
+            result.records = delivery.records()
             result.acquired_records = [
                 AcquiredRecords(first_offset=first, last_offset=stop - 1, delivery_count=count) for first, stop, count in delivery.acquired
             ]
@@ -208,5 +221,6 @@ API = Api(
     on_error=lambda body, code, message: ShareFetchResponse(error_code=code, error_message=message or None),
     error_body=only_code(ShareFetchResponse),
     steady=True,
+    elements_max=ELEMENTS_MAX,
     urgent_bytes=WHOLE_BYTES,
 )

@@ -300,6 +300,7 @@ class Partition:
         command = decode_command(entry.payload())
         if isinstance(command, ShareCommand):
             self.shares.apply(command)
+            self.shares.count_entry(entry.index, entry.size + ENTRY_OVERHEAD_BYTES)
         elif isinstance(command, CopyState):
             self._apply_copy_state(command)
         elif isinstance(command, LogStart):
@@ -331,6 +332,7 @@ class Partition:
 
     def _start_segment(self) -> bool:
         """Begin a new segment after the last applied entry. False: after a restart, that entry may be in the middle of a segment."""
+        self.shares.roll(self._group.log.first_index)
         # The state serves a log that begins here, which has no record of the transactions that were aborted so far.
         state = AppliedState(self._applied_index, self._encode(TransactionIndex()))
         self._rolling.begun(len(state.data))

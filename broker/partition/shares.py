@@ -7,54 +7,78 @@ whole state, and compaction removes all earlier ones. A replica that reads such 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import msgspec
 
 from broker.errors import ErrorCode
+from broker.partition.runs import Run, RunTable
+from wal.api import SegmentSummary
 from wal.entry import Buffer
 from wal.errors import DamageError
 
 PREFIX = b"\x93\x01\x03"
 """The beginning of the command [1, 3, …] in msgpack; see `broker.partition.state`."""
+SEGMENTS_MAX = 10_000
 CHANGES_BYTES_MIN = 2048
 """The whole state is written again when the changes since the last one are larger than it, and than this."""
 
 
-class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Unfinished records from `first` to before `stop`. `deliveries`: those that have failed. `due_ms`: wall time before which they are not
-    delivered. `cause`: why they wait for the dead-letter topic, 0 if they do not."""
+class Totals(msgspec.Struct, array_like=True, gc=False):
+    """Records of a group that were given up, that were deleted unfinished, and whose time of delivery could not be read."""
 
-    first: int
-    stop: int
-    deliveries: int = 0
-    due_ms: int = 0
-    cause: int = 0
+    dead: int = 0
+    lost: int = 0
+    unreadable_times: int = 0
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """Of one group. `runs` replace those with the same first offset. `finished`: first offsets of the runs that go."""
+    """Of one group. `pages` replace all runs. `finished`: first offsets of the runs that go. `runs` replace those with the same first offset."""
 
     end_offset: int
     runs: list[Run]
     finished: list[int] = []
+    totals: Totals | None = None
+    pages: list[bytes] = []
 
 
 class ShareCommand(msgspec.Struct, frozen=True, array_like=True):
-    """First the groups in `deleted` go, or with `whole` all of them. Then `changes` are applied."""
+    """First the groups in `deleted` go, or with `whole` all of them. Then `changes` are applied. `paged`: every node can read pages."""
 
     number: int
     whole: bool
     deleted: list[str]
     changes: dict[str, Change]
+    paged: bool = False
 
 
-class Progress(msgspec.Struct, array_like=True):
-    """Of one group. Records below `end_offset` are finished unless they are in `runs`, whose keys are their first offsets."""
+class Progress(msgspec.Struct):
+    """Of one group. Records below `end_offset` are finished unless they are in `runs`."""
 
     end_offset: int
-    runs: dict[int, Run]
+    runs: RunTable = msgspec.field(default_factory=RunTable)
+    totals: Totals = msgspec.field(default_factory=Totals)
+
+    @property
+    def start_offset(self) -> int:
+        return min(self.end_offset, self.runs.first_offset)
+
+
+class _StoredGroup(msgspec.Struct, array_like=True):
+    end_offset: int
+    runs: dict[int, Run] | list[bytes]
+    totals: Totals | None = None
+
+
+class _Stored(msgspec.Struct, array_like=True):
+    """Only a state with pages has `written`."""
+
+    number: int
+    whole_number: int
+    groups: dict[str, _StoredGroup]
+    written: list[tuple[int, int]] | None = None
 
 
 class Writer(Protocol):
@@ -66,7 +90,7 @@ class Writer(Protocol):
 
 
 _command_decoder = msgspec.msgpack.Decoder(ShareCommand)
-_state_decoder = msgspec.msgpack.Decoder(tuple[int, int, dict[str, Progress]])
+_state_decoder = msgspec.msgpack.Decoder(_Stored)
 
 
 def decode_share_command(payload: Buffer) -> ShareCommand | None:
@@ -83,13 +107,17 @@ class ShareLog:
     """Applied state: `groups`, the `number` of the last command, and that of the last whole one. Everything else exists only on the leader.
 
     `wanted`: the writer has changes to propose. `_room_bytes`: changes that may be written before the next whole state.
+    `_written`, on every replica: (index of a command, bytes of it and of the later ones in its segment). `_rolled`: a segment has begun since.
     """
 
-    __slots__ = ("_proposed", "_room_bytes", "_waiting", "groups", "number", "wanted", "whole_number", "writer")
+    __slots__ = ("_proposed", "_rolled", "_room_bytes", "_waiting", "_written", "groups", "number", "paged", "wanted", "whole_number", "writer")
 
     def __init__(self) -> None:
         self.groups: dict[str, Progress] = {}
         self.number = self.whole_number = 0
+        self.paged = False
+        self._written: list[tuple[int, int]] = []
+        self._rolled = True
         self.writer: Writer | None = None
         self.wanted = False
         self._proposed = self._room_bytes = 0
@@ -102,28 +130,74 @@ class ShareLog:
         elif command.number != self.number + 1:
             return  # compaction has removed its predecessor, so a whole state follows
         self.number = command.number
+        self.paged |= command.paged
         for name in command.deleted:
             self.groups.pop(name, None)
         for name, change in command.changes.items():
-            progress = self.groups.setdefault(name, Progress(0, {}))
-            progress.end_offset = change.end_offset
-            for first in change.finished:
-                progress.runs.pop(first, None)
-            for run in change.runs:
-                progress.runs[run.first] = run
+            self._change(name, change)
+
+    def _change(self, name: str, change: Change) -> None:
+        progress = self.groups.get(name)
+        if progress is None or change.pages:
+            progress = self.groups[name] = Progress(0, RunTable.unpack(change.pages))
+        progress.end_offset = change.end_offset
+        progress.totals = change.totals or progress.totals
+        for first in change.finished:
+            progress.runs.pop(first)
+        for run in change.runs:
+            progress.runs.put(run)
 
     def capture(self) -> bytes:
         """Empty if no share group has ever used the partition."""
-        return msgspec.msgpack.encode((self.number, self.whole_number, self.groups)) if self.number else b""
+        if not self.number:
+            return b""
+        groups = {
+            name: _StoredGroup(one.end_offset, one.runs.pack() if self.paged else {run.first: run for run in one.runs}, one.totals)
+            for name, one in self.groups.items()
+        }
+        state = self.number, self.whole_number, groups
+        return msgspec.msgpack.encode((*state, self._written) if self.paged else state)
 
     def restore(self, data: bytes) -> None:
         try:
-            self.number, self.whole_number, self.groups = _state_decoder.decode(data) if data else (0, 0, {})
+            stored = _state_decoder.decode(data) if data else _Stored(0, 0, {})
         except msgspec.MsgspecError as cause:
             raise DamageError(f"the state of share groups cannot be decoded: {cause}") from cause
+        self.number, self.whole_number, self.groups = stored.number, stored.whole_number, {}
+        self.paged, self._written, self._rolled = stored.written is not None, stored.written or [], True
+        for name, one in stored.groups.items():
+            runs, pages = (list(one.runs.values()), []) if isinstance(one.runs, dict) else ([], one.runs)
+            self._change(name, Change(one.end_offset, runs, [], one.totals, pages))
 
     def run_count(self) -> int:
         return sum(len(progress.runs) for progress in self.groups.values())
+
+    # For retention
+
+    def first_unfinished(self) -> int | None:
+        """The lowest offset that any group still needs. None without groups."""
+        return min((progress.start_offset for progress in self.groups.values()), default=None)
+
+    def count_entry(self, index: int, size_bytes: int) -> None:
+        index, before = (index, 0) if self._rolled else self._written.pop()
+        self._written.append((index, before + size_bytes))
+        self._rolled = False
+
+    def roll(self, first_index: int) -> None:
+        """A new segment begins. `first_index`: that of the log."""
+        self._written = [one for one in self._written[-SEGMENTS_MAX:] if one[0] >= first_index]
+        self._rolled = True
+
+    def record_bytes(self, segments: Sequence[SegmentSummary]) -> Sequence[SegmentSummary]:
+        """The segments without the bytes of our commands. Compaction has removed those from the segments that it has rewritten."""
+        if not self._written:
+            return segments
+        found, starts = list(segments), [one.first_index for one in segments]
+        for index, size in self._written:
+            place = bisect_right(starts, index) - 1
+            if place >= 0 and (one := found[place]).rewritten_ms < 0:
+                found[place] = one._replace(size_bytes=max(one.size_bytes - size, one.state_bytes))
+        return found
 
     # On the leader
 
@@ -131,7 +205,7 @@ class ShareLog:
         """Everything of earlier terms is applied."""
         self.writer = writer
         self._proposed = self.number
-        self._room_bytes = 0
+        self._room_bytes = self.run_count()  # a large state must not delay the first acknowledgements
 
     def write(self, done: Callable[[ErrorCode], None] | None) -> None:
         """Ask for a command. `done` gets NONE when it is applied. After NOT_LEADER_OR_FOLLOWER it may still be committed."""

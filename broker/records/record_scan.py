@@ -97,6 +97,25 @@ def unsigned(records: bytes, at: int) -> tuple[int, int]:
     raise ValueError("a number is too long")
 
 
+def record_positions(records: bytes, count: int) -> list[int]:
+    """Return where each record begins, and where the last ends. Raises IndexError or ValueError if they are malformed."""
+    positions = [0]
+    at = 0
+    for _ in range(count):
+        length = records[at]
+        if length < 0x80:
+            at += 1 + (length >> 1)
+        elif records[at + 1] < 0x80:
+            at += 2 + ((length & 0x7F) >> 1) + (records[at + 1] << 6)
+        else:
+            length, at = unsigned(records, at)
+            at += length >> 1
+        positions.append(at)
+    if at != len(records):
+        raise ValueError("the records do not fill their batch")
+    return positions
+
+
 def _after_field(records: bytes, at: int) -> int:
     length = records[at]
     at += 1

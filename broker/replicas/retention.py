@@ -11,6 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Protocol
 
 from broker.errors import ErrorCode
 from broker.partition.cleaning.scope import dirty_ratio
@@ -49,6 +50,11 @@ class Deleted:
     last_ms: int = -1
 
 
+class Queues(Protocol):
+    def allowed(self, partition: Partition, offset: int) -> int:
+        """The highest log start up to `offset` that the partition's share groups allow now."""
+
+
 class Retention:
     """One per node. `topics` is the result of the last complete round, `deleted` counts since the start; both by topic name."""
 
@@ -65,6 +71,7 @@ class Retention:
         "_wall_time_ms",
         "_warned",
         "deleted",
+        "queues",
         "topics",
     )
 
@@ -82,6 +89,7 @@ class Retention:
         self._counting: dict[str, TopicLogs] = {}
         self.topics: Mapping[str, TopicLogs] = {}
         self.deleted: dict[str, Deleted] = {}
+        self.queues: Queues | None = None
 
     def check_soon(self, group_id: GroupId) -> None:
         """Check this partition in the next turn: it has begun a new segment, or its settings have changed."""
@@ -148,7 +156,10 @@ class Retention:
             self._renew(partition, partition.observer, superseded(segments, start, end) if partition.observer.may_trim() else None)
         elif config.deletes:
             self._maybe_warn(partition)
-            found = expired(segments, start, end, config, self._wall_time_ms(), Grace(self._check_interval_ms, partition.appended_ms))
+            segments, grace = partition.shares.record_bytes(segments), Grace(self._check_interval_ms, partition.appended_ms)
+            found = expired(segments, start, end, config, self._wall_time_ms(), grace)
+            if found is not None and self.queues is not None and (end := self.queues.allowed(partition, found.offset)) < found.offset:
+                found = expired(segments, start, end, config, self._wall_time_ms(), grace)
         if found is not None:
             self._propose(partition, found)
 

@@ -64,6 +64,8 @@ class Api(Generic[Body]):
     """Reduces a large request to what its response can contain."""
     urgent_bytes: int = 0
     """Up to this size, a request that is not split never waits for the codec thread: a session or a transaction would time out."""
+    elements_max: int | None = None
+    """Of a large request that is not split, if the usual limit is too low."""
     request_bytes_max: int | None = None
     """By default 512 KiB, and 2 MiB with `splits`."""
     audited: bool | None = None

@@ -152,15 +152,15 @@ def _decode_whole(request: Request, api: Api[Message]) -> Message | None:
     if api.first_page is not None:
         body = api.first_page(body)
     if request.size > (api.urgent_bytes or WHOLE_BYTES):
-        _check_elements(body)
+        _check_elements(body, api.elements_max or TOGETHER_MAX)
     return body
 
 
-def _check_elements(body: Message) -> None:
+def _check_elements(body: Message, most: int = TOGETHER_MAX) -> None:
     count = elements_of(body)
-    if count > TOGETHER_MAX:
+    if count > most:
         discard(body)
-        raise ProtocolError(f"{count} elements belong together, at most {TOGETHER_MAX} are allowed; send several smaller requests")
+        raise ProtocolError(f"{count} elements belong together, at most {most} are allowed; send several smaller requests")
 
 
 def _split(request: Request, api: Api[Any], shape: Split) -> list[bytes]:

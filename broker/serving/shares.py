@@ -17,6 +17,9 @@ from broker.shares.queues import PartitionQueues
 from broker.shares.sessions import Session
 from wal.entry import GroupId
 
+RESPONSE_RECORDS_MAX = 10_000
+ELEMENTS_MAX = 10 * RESPONSE_RECORDS_MAX
+"""Enough for a request that acknowledges the records of several responses one by one."""
 NO_HINT = LeaderHint(-1, -1)
 """The default of the fields is 0, which franz-go takes for a broker."""
 Problem = tuple[int, str | None]

@@ -7,6 +7,7 @@ import re
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
 
+RETENTION_HOLD = "share.retention.hold.enable"
 _T = SettingType
 _DURATION = r"(?i:P(?=.)(?:([0-9]{1,9})D)?(?:T(?=.)(?:([0-9]{1,9})H)?(?:([0-9]{1,9})M)?(?:([0-9]{1,12}(?:\.[0-9]{0,9})?)S)?)?)"
 _BY_DURATION = f"by_duration:{_DURATION}"
@@ -49,6 +50,7 @@ SHARE.group_only(
     "share.redelivery.backoff.ms", _T.INT, "0", "Wait after the first failed delivery; doubles with each further one.", Range(0), acts=True
 )
 SHARE.group_only("share.redelivery.backoff.max.ms", _T.INT, "900000", "The wait after a failed delivery stops growing here.", Range(0), acts=True)
+SHARE.group_only(RETENTION_HOLD, _T.BOOLEAN, "false", "Retention keeps the records that the group has not finished.", acts=True)
 SHARE.group_only("share.renew.acknowledge.enable", _T.BOOLEAN, "true", "Members may renew their locks.", acts=True)
 SHARE.group_only(
     "errors.deadletterqueue.topic.name",

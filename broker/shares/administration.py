@@ -15,7 +15,9 @@ from broker.coordinator.runtime.coordinators import Coordinators
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.shares.calls import called_back
-from broker.shares.positions import Position, Positions
+from broker.shares.freshness import Freshness
+from broker.shares.jobs import Position
+from broker.shares.positions import Positions
 from wal.entry import GroupId
 
 R = TypeVar("R")
@@ -24,7 +26,10 @@ R = TypeVar("R")
 class ShareAdministration:
     """All methods raise KafkaError."""
 
-    def __init__(self, coordinators: Coordinators[GroupsMachine], positions: Positions, image: Callable[[], MetadataImage]) -> None:
+    def __init__(
+        self, coordinators: Coordinators[GroupsMachine], positions: Positions, image: Callable[[], MetadataImage], freshness: Freshness
+    ) -> None:
+        self._freshness = freshness
         self._coordinators = coordinators
         self._positions = positions
         self._image = image
@@ -63,6 +68,7 @@ class ShareAdministration:
             await called_back(lambda done: self._coordinators.machine(group_id).delete_group(group_id, done, done))
 
     async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:
+        await self._freshness.wait()  # a partition that was just added may have state, too
         image = self._image()
         topics = [image.trash[one].topic if one in image.trash else image.topics_by_id.get(one) for one in topic_ids]
         partitions = [partition.group_id for topic in topics if topic is not None for partition in topic.partitions]

@@ -19,11 +19,13 @@ log = logging.getLogger("chronik_cluster")
 CACHED_GROUPS_MAX = 2_000
 WARN_EVERY_MS = 60_000
 BLOCKED = Trouble("queue_blocked", "see docs/guides/queues.md", after_ms=10_000, expires_ms=15_000)
-LOST = Trouble("queue_records_lost", "keep records for longer, or add consumers", expires_ms=600_000)
+LOST = Trouble("queue_records_lost", "set share.retention.hold.enable=true for the group, or keep records for longer", expires_ms=600_000)
+UNREADABLE = Trouble("queue_time_unreadable", "write milliseconds since 1970, or ISO 8601 with a time zone", expires_ms=600_000)
 
 
 class ShareContext:
     """`counts`: records by what has happened to them. `crowded`: the state of share groups has reached the node's limit.
+    `overfull`: it is a quarter above it.
 
     `cached`: for each queue with windows and no running read, the function that drops them. The one that has read last comes last.
     """
@@ -47,7 +49,7 @@ class ShareContext:
         self.cached: OrderedDict[Callable[[], None], None] = OrderedDict()
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
-        self.crowded = False
+        self.crowded = self.overfull = False
         self._parsed: dict[str, ShareSettings] = {}
         self._parsed_from: MetadataImage | None = None
         self._warn_at_ms: dict[str, int] = {}
@@ -60,9 +62,9 @@ class ShareContext:
             self._parsed[group] = ShareSettings.of(GroupSettings(image.group_configs.get(group), self.broker_settings))
         return self._parsed[group]
 
-    def report(self, kind: Trouble, text: str, subject: str, *arguments: object) -> None:
+    def report(self, kind: Trouble, text: str, subject: str, *arguments: object, count: int = 1) -> None:
         """Warn, and show it in health. `subject` is the first argument of `text`."""
-        self.troubles.report(kind, text % (subject, *arguments), subject)
+        self.troubles.report(kind, text % (subject, *arguments), subject, count)
         self.warn(text, subject, *arguments)
 
     def warn(self, text: str, *arguments: object) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from heapq import nsmallest
+from itertools import islice
 
 from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
@@ -19,24 +19,28 @@ from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.shares.calls import TIMEOUT_MS, Call, Peers, called_back
 from broker.shares.context import BLOCKED, ShareContext
+from broker.shares.freshness import Freshness
 from broker.shares.letters import LETTERS_MAX, Letters, Origin
 from broker.shares.queue import Queue
 from broker.shares.window import Window
 from wal.entry import GroupId
+from wal.troubles import Trouble
 
 ENABLE = "errors.deadletterqueue.group.enable"
 PREFIX = "errors.deadletterqueue.topic.name.prefix"
 AUTO_CREATE = "errors.deadletterqueue.auto.create.topics.enable"
 RETRY_MS = 1_000
 READ_BYTES = 512 << 10
-BATCH_BYTES_MAX = 3 << 20
-"""It travels in one call between nodes."""
+EMPTIED = Trouble("dead_letter_without_value", "raise max.message.bytes of the dead-letter topic", expires_ms=600_000)
 
 
 class DeadLetters:
     """`_due`: queues in the order of their turns. `_resting`: those whose last attempt has just failed."""
 
-    def __init__(self, context: ShareContext, partitions: Mapping[GroupId, Partition], controller: Controller, peers: Peers, tasks: Tasks) -> None:
+    def __init__(
+        self, context: ShareContext, partitions: Mapping[GroupId, Partition], controller: Controller, peers: Peers, tasks: Tasks, freshness: Freshness
+    ) -> None:
+        self._freshness = freshness
         self._context = context
         self._partitions = partitions
         self._controller = controller
@@ -59,7 +63,7 @@ class DeadLetters:
             while self._due:
                 queue = next(iter(self._due))
                 del self._due[queue]
-                if queue.open and queue.ledger.dead:
+                if queue.open and queue.ledger.waiting.dead:
                     await self._attempt(queue)
                 await sleep(self._context.clock, 0)
         finally:
@@ -80,23 +84,29 @@ class DeadLetters:
 
     async def _write(self, queue: Queue) -> None:
         context, source = self._context, queue.partition
-        settings = context.settings(queue.group)
-        runs = [queue.ledger.runs[first] for first in nsmallest(LETTERS_MAX, queue.ledger.dead)]
-        stop = source.log_start_offset if settings.dead_letter_topic else runs[-1].stop
-        if stop <= runs[0].first:
+        runs = list(islice(queue.ledger.waiting.dead_runs(), LETTERS_MAX))
+        await self._freshness.wait()  # the group may just have got a dead-letter topic
+        settings, stop = context.settings(queue.group), runs[-1].stop
+        if settings.dead_letter_topic:
+            if runs[0].first < source.log_start_offset:
+                if queue.open:
+                    queue.trim()
+                return
             topic = await self._topic(settings.dead_letter_topic)
             result: ReadResult = await called_back(partial(source.read, runs[0].first, READ_BYTES, -1, False, True), context.wheel)
             if result.error:
                 raise KafkaError(result.error)
-            bytes_max = min(TopicConfig.parse(topic.configs, context.broker_settings).max_message_bytes, BATCH_BYTES_MAX)
+            config = TopicConfig.parse(topic.configs, context.broker_settings)
             origin = Origin(source.topic, source.index, queue.group)
-            letters = Letters(origin, runs, Window(runs[0].first, result), settings.copies_records, bytes_max, context.wall_time_ms())
+            letters = Letters(origin, runs, Window(runs[0].first, result), settings.copies_records, config, context.wall_time_ms())
             if failure := await called_back(partial(context.node.run_on_thread, letters)):
                 raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, repr(failure))
             if letters.count:
                 target = topic.partitions[source.index % len(topic.partitions)].group_id
                 await self._append.ask(self._peers.leader_of(target), (target, letters.batch))
                 context.counts["dead_lettered"] += letters.count
+            if letters.emptied:
+                context.report(EMPTIED, "share group %r has written a dead letter without its value: it is too large for %s", queue.group, topic.name)
             stop = letters.stop
         queue.bury([(run.first, stop) for run in runs if run.first < stop])
 

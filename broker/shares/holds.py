@@ -2,34 +2,56 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from math import ceil
 
 HOLD_HEADER = "chronik.deliver.at"
-VALUE_BYTES_MAX = 40
-SECONDS_DIGITS = 10
+VALUE_BYTES_MAX = 100
 TIME_MS_MAX = 253_402_300_800_000
 """The end of the year 9999."""
+_SECONDS_BELOW, _MICROSECONDS_FROM, _NANOSECONDS_FROM = 10**11, 10**15, 10**18
+_NUMBER = re.compile(r"\d+(\.\d*)?([eE]\+?\d\d?)?")
+_ZONE_NAME = re.compile(r"\[[\w/+:-]+\]$")
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def held_until_ms(headers: Sequence[tuple[str, bytes | None]]) -> int:
-    """The time in the last such header, 0 if there is none. Raises ValueError unless it is milliseconds since 1970, or ISO 8601 with a time zone."""
-    value = next((value for name, value in reversed(headers) if name == HOLD_HEADER), None)
+    """The time in the last such header, 0 if there is none. Raises ValueError, whose text contains nothing of the record."""
+    value = dict(headers).get(HOLD_HEADER)
     if value is None:
         return 0
     if len(value) > VALUE_BYTES_MAX:
         raise ValueError("it is too long")
-    text = value.decode("ascii").strip()
-    if text.isdigit():
-        if len(text) == SECONDS_DIGITS:
-            raise ValueError("it is in seconds")
-        time_ms = int(text)
+    if value.isdigit():
+        time_ms = _of_number(int(value))
+    elif len(value) == 8 and value[0] == 0:
+        time_ms = _of_number(int.from_bytes(value, "big"))
     else:
-        moment = datetime.fromisoformat(text)
-        if moment.tzinfo is None:
-            raise ValueError("it has no time zone")
-        time_ms = ceil(moment.timestamp() * 1000)
+        time_ms = _of_text(value.decode("ascii", "replace").strip().strip("\"'"))
     if time_ms > TIME_MS_MAX:
         raise ValueError("it is after the year 9999")
     return max(time_ms, 0)
+
+
+def _of_number(number: int | Decimal) -> int:
+    """The size of the number shows its unit."""
+    if number < _SECONDS_BELOW:
+        return ceil(number * 1000)
+    if number < _MICROSECONDS_FROM:
+        return ceil(number)
+    return -(-ceil(number) // (1000 if number < _NANOSECONDS_FROM else 1_000_000))
+
+
+def _of_text(text: str) -> int:
+    if _NUMBER.fullmatch(text):
+        return _of_number(Decimal(text))
+    try:
+        moment = datetime.fromisoformat(_ZONE_NAME.sub("", text))
+    except ValueError:
+        raise ValueError("it is neither a number nor ISO 8601") from None
+    if moment.tzinfo is None:
+        raise ValueError("it has no time zone")
+    return -((_EPOCH - moment) // timedelta(milliseconds=1))

@@ -9,16 +9,20 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Sequence
+from copy import copy
 from enum import IntEnum
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from operator import itemgetter
 from typing import NamedTuple
 
 from broker.errors import ErrorCode, KafkaError
-from broker.partition.shares import Change, Progress, Run
+from broker.partition.runs import NEVER, Run
+from broker.partition.shares import Change, Progress
 from broker.shares.acknowledgements import Acknowledgement, Verdict
 from broker.shares.settings import ShareSettings
 
+RUNS_PER_STEP = 500
+"""So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
 _FIRST = itemgetter(0)
 
 
@@ -37,68 +41,68 @@ class Lock(NamedTuple):
 
 
 class Ledger:
-    """`runs`, `end_offset`: see `Progress`. `locks`: by member, in the order of offsets. `dead`: first offsets of the runs with a cause.
+    """`runs`: those that are ready or locked, by first offset. `waiting`: the delayed and dead ones. `locks`: by member, in the order of offsets.
 
-    `_ready`: heap of first offsets. `_delayed`: heap of (due time, first offset). `_changed`: first offsets for the next `take_change`.
+    `moves` grows with each sign of progress. `_ready`: heap of first offsets. `_changed`: for the next `take_change`; None for a finished run.
     """
 
     def __init__(self, stored: Progress, counts: Counter[str]) -> None:
         """`counts`: records by what has happened to them, for metrics."""
         self.end_offset = stored.end_offset
-        self.runs = dict(stored.runs)
+        self.totals = copy(stored.totals)
+        self.waiting = stored.runs.copy()
+        self.runs: dict[int, Run] = {}
         self.locks: dict[str, list[Lock]] = {}
-        self.locked_records = 0
-        self.dead: dict[int, None] = {}
+        self.locked_records = self.moves = 0
         self._ready: list[int] = []
-        self._delayed: list[tuple[int, int]] = []
-        self._changed: set[int] = set()
+        self._changed: dict[int, Run | None] = {}
         self._counts = counts
-        for run in self.runs.values():
-            self._place(run)
+        while self.waiting.earliest_ms == 0:
+            self._wake_earliest()
 
     def _place(self, run: Run) -> None:
-        if run.cause:
-            self.dead[run.first] = None
-        elif run.due_ms:
-            heappush(self._delayed, (run.due_ms, run.first))
+        self._changed[run.first] = run
+        if run.cause or run.due_ms:
+            self.waiting.put(run)
         else:
+            self.runs[run.first] = run
             heappush(self._ready, run.first)
 
     def _store(self, run: Run) -> None:
-        self.runs[run.first] = run
-        self._changed.add(run.first)
+        self.runs[run.first] = self._changed[run.first] = run
 
     def _finish(self, first: int) -> None:
         del self.runs[first]
-        self._changed.add(first)
+        self._changed[first] = None
 
     def _split(self, first: int, offset: int) -> bool:
         """Divide a run if `offset` is inside it. The caller places the second part."""
         run = self.runs[first]
         if not first < offset < run.stop:
             return False
-        self._store(Run(first, offset, run.deliveries, run.due_ms, run.cause))
-        self._store(Run(offset, run.stop, run.deliveries, run.due_ms, run.cause))
+        self._store(run.part(first, offset))
+        self._store(run.part(offset, run.stop))
         return True
 
-    def take_change(self, whole: bool) -> Change:
-        changed, self._changed = sorted(self._changed), set()
-        runs = self.runs
+    def take_change(self, whole: bool, paged: bool) -> Change:
+        changed, self._changed, totals = self._changed, {}, copy(self.totals)
+        if whole and paged:
+            return Change(self.end_offset, list(self.runs.values()), [], totals, self.waiting.pack())
         if whole:
-            return Change(self.end_offset, list(runs.values()))
-        return Change(self.end_offset, [runs[first] for first in changed if first in runs], [first for first in changed if first not in runs])
+            return Change(self.end_offset, [*self.waiting, *self.runs.values()], [], totals)
+        return Change(self.end_offset, [run for run in changed.values() if run], [first for first, run in changed.items() if not run], totals)
 
-    def records_by_state(self) -> dict[str, int]:
-        delayed = sum(self.runs[first].stop - first for _, first in self._delayed)
-        return {"locked": self.locked_records, "delayed": delayed, "dead": sum(self.runs[first].stop - first for first in self.dead)}
+    def ready(self) -> list[Run]:
+        return [self.runs[first] for first in self._ready]
 
     # Delivery
 
     def admit(self, run: Run) -> None:
         """Add new records. Offsets between `end_offset` and them have nothing to deliver."""
-        self.end_offset = max(self.end_offset, run.stop)  # `trim` may have passed it
-        self._store(run)
-        self._place(run)
+        if run.stop > self.end_offset:  # `trim` may have passed them
+            self._place(run if run.first >= self.end_offset else run.part(self.end_offset, run.stop))
+            self.end_offset = run.stop
+            self.moves += bool(run.due_ms)
 
     def next_ready(self) -> Run | None:
         return self.runs[self._ready[0]] if self._ready else None
@@ -112,6 +116,7 @@ class Ledger:
     def skip(self, stop: int) -> None:
         """The records of `next_ready` below `stop` no longer exist."""
         self._finish(self._pop_ready(stop))
+        self.moves += 1
 
     def lock(self, member: str, stop: int, until_ms: int) -> None:
         """Lock the records of `next_ready` below `stop`."""
@@ -138,6 +143,7 @@ class Ledger:
                     self._unlock(self.runs[lock.first], verdict, settings, wall_ms)
                 del locks[span]
             self._counts[verdict.event] += stop - first
+            self.moves += verdict != Verdict.RELEASE
         if not locks:
             self.locks.pop(member, None)
 
@@ -172,12 +178,8 @@ class Ledger:
             self._counts["exhausted"] += run.stop - run.first
         elif delay_ms := settings.delay_ms(deliveries):
             due_ms = wall_ms + delay_ms
-        if cause and not settings.dead_letter_topic:
-            self._finish(run.first)
-        else:
-            failed = Run(run.first, run.stop, deliveries, due_ms, cause)
-            self._store(failed)
-            self._place(failed)
+        del self.runs[run.first]
+        self._place(Run(run.first, run.stop, deliveries, due_ms, cause))
 
     def abandon(self, member: str, settings: ShareSettings, wall_ms: int) -> bool:
         """The member is gone. Its deliveries count: a record may have crashed it. Returns whether it held any."""
@@ -207,33 +209,47 @@ class Ledger:
     def end_delays(self, wall_ms: int) -> None:
         if self.next_due_ms() is None:
             return
-        while self._delayed and self._delayed[0][0] <= wall_ms:
-            heappush(self._ready, heappop(self._delayed)[1])
+        while self.waiting.earliest_ms <= wall_ms and len(self._ready) < RUNS_PER_STEP:
+            self._wake_earliest()
+
+    def _wake_earliest(self) -> None:
+        run = self.waiting.earliest()
+        self.waiting.pop(run.first)
+        self.runs[run.first] = run
+        heappush(self._ready, run.first)
 
     def next_due_ms(self) -> int | None:
         """None while records that became due earlier are not delivered. Under load, lower offsets would overtake them again and again."""
-        run = self.next_ready()
-        return self._delayed[0][0] if self._delayed and not (run and run.due_ms) else None
+        due_ms = self.waiting.earliest_ms
+        if due_ms == NEVER or len(self._ready) >= RUNS_PER_STEP or ((run := self.next_ready()) and run.due_ms):
+            return None
+        return due_ms
+
+    def _forget_waiting(self, first: int, stop: int) -> int:
+        """Remove the records of a waiting run below `stop`, and return their number."""
+        run = self.waiting.pop(first)
+        if run is None:
+            return 0
+        self._changed[first] = None
+        if stop < run.stop:
+            self._place(run.part(stop, run.stop))
+        return min(stop, run.stop) - first
 
     def bury(self, first: int, stop: int) -> None:
-        """The records of a dead run below `stop` are in the dead-letter topic."""
-        if first in self.dead:  # retention may have deleted them meanwhile
-            del self.dead[first]
-            if self._split(first, stop):
-                self.dead[stop] = None
-            self._finish(first)
+        """The records of a dead run below `stop` are in the dead-letter topic, or the group has none."""
+        self.totals.dead += self._forget_waiting(first, stop)
 
-    def trim(self, log_start_offset: int) -> bool:
-        """Forget runs that were deleted from the log. Locked ones can still be acknowledged. Returns whether anything has changed."""
-        locked = {lock.first for locks in self.locks.values() for lock in locks}
-        gone = [run.first for run in self.runs.values() if run.stop <= log_start_offset and run.first not in locked]
-        for first in gone:
+    def trim(self, log_start_offset: int) -> int:
+        """Forget records that were deleted from the log, and return their number. Locked ones can still be acknowledged. Call it until it is 0."""
+        lost = max(log_start_offset - self.end_offset, 0)
+        self.end_offset += lost
+        while self._ready and self._ready[0] < log_start_offset:
+            first = self._pop_ready(log_start_offset)
+            lost += self.runs[first].stop - first
             self._finish(first)
-            self.dead.pop(first, None)
-        if gone:
-            self._ready = sorted(first for first in self._ready if first in self.runs)
-            self._delayed = [item for item in self._delayed if item[1] in self.runs]
-            heapify(self._delayed)
-        unread = self.end_offset < log_start_offset
-        self.end_offset = max(self.end_offset, log_start_offset)
-        return bool(gone) or unread
+        left = RUNS_PER_STEP
+        while left and self.waiting.first_offset < log_start_offset:
+            lost += self._forget_waiting(self.waiting.first_offset, log_start_offset)
+            left -= 1
+        self.totals.lost += lost
+        return lost

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from broker.partition.shares import Run
+from broker.partition.config import TopicConfig
+from broker.partition.runs import Run
 from broker.records.batch import HEADER_BYTES
 from broker.records.builder import build_batch
 from broker.records.reader import Record, RecordError, read_batch
@@ -15,6 +16,9 @@ from broker.shares.window import Window
 HEADER_PREFIX = "__dlq.errors."
 LETTERS_MAX = 2_000
 RECORD_OVERHEAD_BYTES = 50
+BATCH_BYTES_MAX = 3 << 20
+"""A larger letter has a batch of its own."""
+_ZSTD = 4
 _MESSAGES = {Cause.REJECTED: "Offset rejected by client.", Cause.EXHAUSTED: "Offset delivery count exceeded the threshold."}
 
 
@@ -27,15 +31,17 @@ class Origin(NamedTuple):
 class Letters:
     """Makes one `batch` of `count` letters for the first records of `runs`, which are sorted. It settles all of them below `stop`.
 
-    A record that cannot be read, or whose copy would exceed `bytes_max`, gets a letter without key and value.
+    A record that cannot be read gets a letter without key and value. So does one that is too large for the topic even if compressed: `emptied`.
     """
 
-    def __init__(self, origin: Origin, runs: Sequence[Run], window: Window, copies: bool, bytes_max: int, wall_ms: int) -> None:
+    def __init__(self, origin: Origin, runs: Sequence[Run], window: Window, copies: bool, topic: TopicConfig, wall_ms: int) -> None:
         self._origin = origin
         self._runs = runs
         self._window = window
         self._copies = copies
-        self._room_bytes = bytes_max - HEADER_BYTES
+        self._topic = topic
+        self._room_bytes = min(topic.max_message_bytes, BATCH_BYTES_MAX) - HEADER_BYTES
+        self.emptied = False
         self._wall_ms = wall_ms
         self.batch = b""
         self.count = 0
@@ -52,7 +58,15 @@ class Letters:
                 break
             letters.append(letter)
         self.count = len(letters)
-        self.batch = bytes(build_batch(letters))
+        self.batch = self._fitted(letters[0]) if self.count == 1 else bytes(build_batch(letters))
+
+    def _fitted(self, letter: Record) -> bytes:
+        for codec in (0, _ZSTD) if self._topic.compression_codec < 0 else (self._topic.compression_codec,):
+            if len(batch := build_batch([letter], codec)) <= self._topic.max_message_bytes:
+                return bytes(batch)
+        self.emptied = True
+        headers = [header for header in letter.headers if header[0].startswith(HEADER_PREFIX)]
+        return bytes(build_batch([Record(0, self._wall_ms, None, None, headers)]))
 
     def _records(self) -> Iterator[tuple[Record, Run]]:
         window = self._window
@@ -73,7 +87,7 @@ class Letters:
         headers = [(HEADER_PREFIX + name, str(value).encode()) for name, value in facts.items()]
         own_headers = [header for header in record.headers if not header[0].startswith(HEADER_PREFIX)]
         copy = Record(0, self._wall_ms, record.key, record.value, [*own_headers, *headers])
-        return copy if self._copies and _size(copy) <= self._room_bytes else Record(0, self._wall_ms, None, None, headers)
+        return copy if self._copies else Record(0, self._wall_ms, None, None, headers)
 
 
 def _parse(batch: memoryview) -> dict[int, Record] | None:

@@ -1,4 +1,4 @@
-"""Reads the windows of one queue: one for new records, and one for records whose turn comes later. One read at a time."""
+"""Reads the windows of one queue: one for new records, and a few for records whose turn comes later. One read at a time."""
 
 from __future__ import annotations
 
@@ -7,18 +7,29 @@ from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import Partition, ReadResult
-from broker.partition.shares import Run
-from broker.records.compression import decompress
+from broker.partition.runs import Run
+from broker.records.batch import HEADER_BYTES
+from broker.records.compression import CompressionError, decompress
 from broker.shares.context import BLOCKED, ShareContext
+from broker.shares.cutting import OpenBatch
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.window import BATCHES_MAX, Window
 from wal.entry import Buffer
 
 READ_BYTES_MIN, READ_BYTES_MAX = 16 << 10, 1 << 20
+OLD_WINDOWS_MAX = 8
+INLINE_RECORDS_MAX = 2_000
+"""A batch with more records, or a compressed one, is opened on a thread."""
 WINDOWS_BYTES = 32 << 20
 """When the windows of a node take more, each read is small. It still returns a whole batch, so at twice as much the oldest are dropped."""
 READS_MAX = 8
 """Reads that one fetch waits for. So many queues keep their windows in any case, or one could be dropped before it is used."""
+
+
+def _expander(context: ShareContext) -> Callable[[int, Buffer], Buffer]:
+    """Decompresses within the node's limits. It raises KafkaError if `ExpansionLimit` allows no more now."""
+    limit, bytes_max, now_ms = context.node.expansion, context.node.max_decompressed_bytes, context.clock.now_ms()
+    return lambda codec, records: decompress(codec, records, bytes_max) if limit is None else limit.decompress(now_ms, codec, records, bytes_max)
 
 
 class _Search:
@@ -26,19 +37,31 @@ class _Search:
 
     def __init__(self, window: Window, context: ShareContext) -> None:
         self._window = window
-        self._node = context.node
-        self._now_ms, self._wall_ms = context.clock.now_ms(), context.wall_time_ms()
+        self._expand = _expander(context)
+        self._wall_ms = context.wall_time_ms()
         self.postponed = False
 
     def run(self) -> None:
         try:
             self._window.search_runs(self._expand, self._wall_ms)
-        except KafkaError:  # `ExpansionLimit` allows no more now
+        except KafkaError:
             self.postponed = True
 
-    def _expand(self, codec: int, records: Buffer) -> Buffer:
-        limit, bytes_max = self._node.expansion, self._node.max_decompressed_bytes
-        return decompress(codec, records, bytes_max) if limit is None else limit.decompress(self._now_ms, codec, records, bytes_max)
+
+class _Opening:
+    """A job that opens one batch."""
+
+    def __init__(self, batch: memoryview, codec: int, context: ShareContext) -> None:
+        self._batch = batch
+        self._codec = codec
+        self._expand = _expander(context)
+        self.result: OpenBatch | None = None
+
+    def run(self) -> None:
+        try:
+            self.result = OpenBatch(self._batch, bytes(self._expand(self._codec, self._batch[HEADER_BYTES:])))
+        except (CompressionError, KafkaError, IndexError, ValueError):
+            self.result = None  # the member gets the whole batch, and can reject it
 
 
 class Loader:
@@ -52,12 +75,12 @@ class Loader:
         self._counted_bytes = 0
         self._ahead_bytes = READ_BYTES_MAX
         self.new: Window | None = None
-        self.old: Window | None = None
+        self.old: list[Window] = []
         self.busy = False
         self.error = ErrorCode.NONE
 
     def find(self, offset: int) -> Window | None:
-        for window in (self.new, self.old):
+        for window in (self.new, *self.old):
             if window is not None and window.covers(offset):
                 return window
         return None
@@ -67,9 +90,37 @@ class Loader:
         self._read(offset, self._ahead_bytes, read_committed, self._inspect)
 
     def read_old(self, run: Run) -> None:
-        self.old = None
+        del self.old[0 if self._lean() else OLD_WINDOWS_MAX - 1 :]
         size = self._partition.available_bytes(run.first) - self._partition.available_bytes(run.stop)
         self._read(run.first, size, False, self._keep_old)
+
+    def open(self, window: Window, place: int) -> int:
+        """Add a batch to `window.opened`. Returns the cost, or 0 if the caller must wait for `loaded`."""
+        if self.busy:
+            return 0
+        (codec, count), batch = window.shape(place), window.batches(place, place)
+        job = _Opening(batch, codec, self._context)
+        if not codec and count <= INLINE_RECORDS_MAX and len(batch) <= READ_BYTES_MAX:
+            job.run()
+            window.keep(place, job.result)
+            self._count()
+            return 1 + count // 20
+
+        def done(error: BaseException | None) -> None:
+            if error is not None:
+                self._context.warn("%s-%d: a batch cannot be divided, and is sent whole: %r", self._partition.topic, self._partition.index, error)
+            window.keep(place, job.result)
+            self._end()
+
+        self.busy = True
+        self._count(len(batch))
+        self._make_room()
+        self._context.node.run_on_thread(job, done)
+        return int(not self.busy)
+
+    def _lean(self) -> bool:
+        budget = self._context.budget
+        return budget.short or self._context.windows.used_bytes > budget.part(WINDOWS_BYTES)
 
     def _read(self, offset: int, size: int, read_committed: bool, then: Callable[[Window], None]) -> None:
         def done(result: ReadResult) -> None:
@@ -78,9 +129,7 @@ class Loader:
             else:  # out of range: the records were deleted meanwhile, and the next attempt skips them
                 self._end(ErrorCode.NONE if result.error == ErrorCode.OFFSET_OUT_OF_RANGE else result.error)
 
-        budget = self._context.budget
-        lean = budget.short or self._context.windows.used_bytes > budget.part(WINDOWS_BYTES)
-        size = READ_BYTES_MIN if lean else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
+        size = READ_BYTES_MIN if self._lean() else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
         self.busy = True
         self._count(size)
         self._make_room()
@@ -93,7 +142,8 @@ class Loader:
             drop()
 
     def _keep_old(self, window: Window) -> None:
-        self.old = window
+        window.start = min([window.start, *window.firsts[:1]])
+        self.old.insert(0, window)
         self._end()
 
     def _inspect(self, window: Window) -> None:
@@ -119,9 +169,6 @@ class Loader:
                 self._context.clock.call_later(500, self._end)
                 return
             window.cut(window.runs[-1].stop)
-        if window.unreadable_holds:
-            text = "%s: records from offset %d on are delivered at once because their %s cannot be read; use milliseconds since 1970 as text"
-            self._context.warn(text, name, window.start, HOLD_HEADER)
         self.new = None if self._closed else window
         self._end()
 
@@ -131,7 +178,7 @@ class Loader:
         self._loaded()
 
     def _count(self, reading_bytes: int = 0) -> None:
-        size = reading_bytes + sum(len(window.data) for window in (self.new, self.old) if window is not None)
+        size = reading_bytes + sum(window.size_bytes for window in (self.new, *self.old) if window is not None)
         self._context.windows.add(size - self._counted_bytes)
         self._counted_bytes = size
         self._context.cached.pop(self.drop, None)
@@ -139,7 +186,7 @@ class Loader:
             self._context.cached[self.drop] = None
 
     def drop(self) -> None:
-        self.new = self.old = None
+        self.new, self.old = None, []
         self._count()
 
     def close(self) -> None:

@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-import msgspec
-
-from broker.errors import ErrorCode, KafkaError
+from broker.errors import KafkaError
 from broker.partition.partition import Partition
 from broker.shares.calls import Call, Peers, called_back
+from broker.shares.jobs import Position
 from broker.shares.table import QueueTable
 from wal.entry import GroupId
 
@@ -19,17 +18,6 @@ _READ, _DELETE = -1, -2
 """In place of an offset to set."""
 
 _Question = tuple[str, list[tuple[bytes, int]]]
-
-
-class Position(msgspec.Struct, frozen=True, array_like=True):
-    """`start_offset`, `lag`: -1 if the group has not read the partition."""
-
-    error: ErrorCode = ErrorCode.NONE
-    message: str = ""
-    start_offset: int = -1
-    end_offset: int = -1
-    lag: int = -1
-    leader_epoch: int = -1
 
 
 class Positions:
@@ -70,8 +58,8 @@ class Positions:
             queues = self._table.led(self._find(partition_id))
             partition = queues.partition
             if offset == _READ:
-                start_offset, lag = queues.queues[group].position() if group in queues.queues else (-1, -1)
-                return Position(start_offset=start_offset, end_offset=partition.high_watermark, lag=lag, leader_epoch=partition.leader_epoch)
+                queue = queues.queues.get(group)
+                return queue.position() if queue else Position(end_offset=partition.high_watermark, leader_epoch=partition.leader_epoch)
             change = partial(queues.delete, group) if offset == _DELETE else partial(queues.reset, group, offset)
             return Position(await called_back(change))
         except KafkaError as error:

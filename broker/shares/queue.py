@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from broker.errors import ErrorCode, KafkaError
 from broker.io.timer_wheel import Slot
 from broker.partition.partition import Partition
-from broker.partition.shares import Progress, Run
+from broker.partition.runs import Run
+from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
 from broker.shares.acknowledgements import Acknowledgement, Verdict
-from broker.shares.context import BLOCKED, LOST, ShareContext
+from broker.shares.context import BLOCKED, LOST, UNREADABLE, ShareContext
+from broker.shares.delivery import Acquired, Delivery, Demand
+from broker.shares.holds import HOLD_HEADER
+from broker.shares.jobs import Jobs, Position
 from broker.shares.ledger import Ledger
 from broker.shares.loading import Loader
 from broker.shares.settings import ShareSettings
@@ -22,36 +26,8 @@ IDLE_MS = 2_000
 """Windows are dropped when nothing was delivered from them for this long."""
 RUNS_PER_TURN = 1_000
 READ_COST = RUNS_PER_TURN // 4
-
-
-class Demand:
-    """What is left of the limits of one ShareFetch. `exact`: batches are divided to keep to `records` (KIP-1206)."""
-
-    __slots__ = ("empty", "exact", "member", "records", "size_bytes")
-
-    def __init__(self, member: str, records: int, size_bytes: int, exact: bool) -> None:
-        self.member = member
-        self.records = records
-        self.size_bytes = size_bytes
-        self.exact = exact
-        self.empty = True
-
-
-class Acquired(NamedTuple):
-    first: int
-    stop: int
-    delivery: int
-
-
-class Delivery:
-    """`batches` may contain more records than are `acquired`. `stop`: the offset after the last batch."""
-
-    __slots__ = ("acquired", "batches", "stop")
-
-    def __init__(self) -> None:
-        self.acquired: list[Acquired] = []
-        self.batches: list[memoryview] = []
-        self.stop = 0
+STALLED_LOCKS = 2
+"""A queue with work is stalled when it has not moved for so many times the duration of a lock."""
 
 
 class Owner(Protocol):
@@ -78,7 +54,8 @@ class Queue:
         self._context = owner.context
         self._loader = Loader(owner.partition, owner.context, owner.waiters.wake)
         self._blocked = False
-        self._trimmed_offset = 0
+        self._moves = -1
+        self._moved_ms = 0
         self._used_ms = self._tick_ms = 0
         self._timer: Slot | None = None
 
@@ -92,13 +69,42 @@ class Queue:
     def loading(self) -> bool:
         return self._loader.busy
 
-    def position(self) -> tuple[int, int]:
-        """(first unfinished offset, number of unfinished offsets)."""
-        log_start = self.partition.log_start_offset
-        end = max(self.ledger.end_offset, log_start)
-        spans = [(max(run.first, log_start), run.stop) for run in self.ledger.runs.values() if run.stop > log_start]
-        lag = max(self.partition.high_watermark - end, 0) + sum(stop - first for first, stop in spans)
-        return min(spans)[0] if spans else end, lag
+    def jobs(self) -> Jobs:
+        ledger, waiting, totals = self.ledger, self.ledger.waiting, self.ledger.totals
+        overdue = waiting.due_records(self._context.wall_time_ms())
+        due = overdue + sum(run.stop - run.first for run in ledger.ready()) + max(self.partition.high_watermark - ledger.end_offset, 0)
+        delayed = waiting.records - waiting.dead - overdue
+        return Jobs(due, delayed, ledger.locked_records, waiting.dead, totals.dead, totals.lost, totals.unreadable_times)
+
+    def position(self) -> Position:
+        """The coordinator asks every few seconds, which also shows whether the queue moves."""
+        self.trim()
+        context, ledger, partition = self._context, self.ledger, self.partition
+        jobs, ready, end = self.jobs(), ledger.ready(), partition.high_watermark
+        now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
+        if ledger.moves != self._moves:
+            self._moved_ms = now_ms
+        working = jobs.unfinished > jobs.delayed
+        self._moves = ledger.moves if working else -1
+        due_offset = min([ledger.end_offset, *(run.first for run in ready if not run.due_ms)])
+        return Position(
+            start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
+            end_offset=end,
+            lag=jobs.unfinished,
+            leader_epoch=partition.leader_epoch,
+            jobs=jobs,
+            overdue_ms=wall_ms - min(wall_ms, ledger.waiting.earliest_ms, *(run.due_ms for run in ready if run.due_ms)),
+            due_offset=due_offset if due_offset < end else -1,
+            stalled=working and now_ms - self._moved_ms > STALLED_LOCKS * context.settings(self.group).lock_ms,
+        )
+
+    def _settings(self) -> ShareSettings:
+        """Failures divide runs. Far beyond the node's limit, the parts are delivered again at once, so that they need no further room."""
+        settings = self._context.settings(self.group)
+        return settings._replace(backoff_ms=0) if self._overfull() else settings
+
+    def _overfull(self) -> bool:
+        return self._context.overfull and self._owner.room(self) <= 0
 
     def available_bytes(self) -> int:
         run = self.ledger.next_ready()
@@ -115,8 +121,8 @@ class Queue:
         if context.node.journal_full():
             return Delivery()  # they could not be acknowledged, and would use up their deliveries
         settings = context.settings(self.group)
-        self.trim()
         ledger.end_delays(context.wall_time_ms())
+        self.trim()
         delivery = Delivery()
         effort = 0
         while demand.records > 0 and (cost := self._step(demand, delivery, settings)):
@@ -132,20 +138,15 @@ class Queue:
     def _step(self, demand: Demand, delivery: Delivery, settings: ShareSettings) -> int:
         """Returns its cost, 0 if nothing more can be done now."""
         ledger, loader = self.ledger, self._loader
-        if ledger.locked_records >= settings.locks_max:
+        if ledger.locked_records >= settings.locks_max or (ledger.waiting.dead and self._overfull()):
             self._blocked = True
             return 0
         run = ledger.next_ready()
         if run is None:
             return self._admit(settings)
         window = loader.find(run.first)
-        existing = max(self.partition.log_start_offset, run.first if window is None else window.next_offset(run.first))
-        if existing > run.first:
-            ledger.skip(existing)
-            self._owner.write(self.group)
-            return 1
         if window is not None:
-            return int(self._hand_out(run, window, demand, delivery, settings))
+            return self._hand_out(run, window, demand, delivery, settings)
         if loader.busy or loader.error:
             return 0
         loader.read_old(run)
@@ -156,7 +157,7 @@ class Queue:
         ledger, loader, partition = self.ledger, self._loader, self.partition
         if ledger.end_offset >= (partition.last_stable_offset if settings.read_committed else partition.high_watermark):
             return 0
-        room = min(self._owner.room(self), RUNS_PER_TURN // 2)
+        room = self._owner.room(self)
         if room <= 0:
             self._blocked = True
             text = (
@@ -175,34 +176,57 @@ class Queue:
             ledger.admit(window.runs.popleft())
         if not window.runs:
             ledger.end_offset = window.stop
-        if ledger.next_ready() is None:
+        if self._count_unreadable(window) or ledger.next_ready() is None:
             self._owner.write(self.group)  # no acknowledgement will carry this progress
         return count + 1
 
-    def _hand_out(self, run: Run, window: Window, demand: Demand, delivery: Delivery, settings: ShareSettings) -> bool:
-        """Lock the beginning of `run`, if the request has room for it."""
-        count = min(demand.records, settings.locks_max - self.ledger.locked_records, run.stop - run.first)
-        suspect = settings.is_suspect(run.deliveries)
-        if suspect:
-            if not demand.empty:
-                return False
-            count = 1 if run.deliveries + 1 >= settings.deliveries_max else (count + 1) // 2
-        if run.first >= delivery.stop:
-            place = window.place_of(run.first)
-            last = window.last_place(place, run.first + count, demand.size_bytes)
-            if last < place and not demand.empty:
-                demand.records = 0  # the response is full, so further partitions need not be read
-                return False
-            last = max(last, place)  # the first batch may be larger than the limit (KIP-74)
-            delivery.batches.append(window.batches(place, last))
-            delivery.stop = window.stops[last]
-            demand.size_bytes -= len(delivery.batches[-1])
-        stop = min(delivery.stop, run.first + count if suspect or demand.exact else run.stop)
-        self.ledger.lock(demand.member, stop, self._context.clock.now_ms() + settings.lock_ms)
-        delivery.acquired.append(Acquired(run.first, stop, run.deliveries + 1))
-        demand.records = 0 if suspect else demand.records - (stop - run.first)
-        demand.empty = False
-        return True
+    def _count_unreadable(self, window: Window) -> bool:
+        """Count the unreadable times among the records that were just admitted. Returns whether there are any."""
+        count, offset, why = 0, 0, ""
+        while window.unreadable and window.unreadable[0][0] < self.ledger.end_offset:
+            offset, why = window.unreadable.popleft()
+            count += 1
+        if count:
+            self.ledger.totals.unreadable_times += count
+            self._context.counts["unreadable_time"] += count
+            text = "share group %r gets offset %d of %s-%d at once, because its %s cannot be read: %s"
+            self._context.report(UNREADABLE, text, self.group, offset, self.partition.topic, self.partition.index, HOLD_HEADER, why, count=count)
+        return bool(count)
+
+    def _hand_out(self, run: Run, window: Window, demand: Demand, delivery: Delivery, settings: ShareSettings) -> int:
+        """A step towards locking the beginning of `run`."""
+        ledger, first = self.ledger, run.first
+        if (existing := window.next_offset(first)) > first:
+            ledger.skip(existing)
+            self._owner.write(self.group)
+            return 1
+        room = min(demand.records, settings.portion(demand.asked, run.deliveries) - demand.taken)
+        count = min(room, settings.locks_max - ledger.locked_records, run.stop - first)
+        if count <= 0:
+            return 0
+        place = window.place_of(first)
+        last = window.last_whole(place, first, first + count, demand.size_bytes)
+        if last < place and not demand.exact and demand.taken > room and first == window.firsts[place] and count < run.stop - first:
+            demand.records = 0  # the response is more than half full, and the next one may take this batch whole
+            return 0
+        if last < place and place not in window.opened:
+            return self._loader.open(window, place)
+        if last < place and (batch := window.opened[place]) is not None:
+            records, count = batch.take(first, count, demand.size_bytes)
+            if not demand.spend(len(records)):
+                return 0
+            delivery.add_records(batch, records, first, count)
+        elif first >= delivery.stop:  # a batch that cannot be opened is sent as it is, and only once
+            last = max(last, place)
+            if not demand.spend(len(batches := window.batches(place, last))):
+                return 0
+            delivery.add_batches(batches, window.stops[last])
+        stop = min(delivery.stop, first + count)
+        ledger.lock(demand.member, stop, self._context.clock.now_ms() + settings.lock_ms)
+        delivery.acquired.append(Acquired(first, stop, run.deliveries + 1))
+        demand.records = room - (stop - first)
+        demand.taken += stop - first
+        return 1
 
     # Changes that are replicated
 
@@ -211,14 +235,14 @@ class Queue:
         context = self._context
         if context.node.journal_full():
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; nothing was acknowledged.")
-        self.ledger.acknowledge(member, acknowledgements, context.settings(self.group), context.clock.now_ms(), context.wall_time_ms())
+        self.ledger.acknowledge(member, acknowledgements, self._settings(), context.clock.now_ms(), context.wall_time_ms())
         if all(one.verdict == Verdict.RENEW for one in acknowledgements):
             done(ErrorCode.NONE)
         else:
             self._changed(done)
 
     def abandon(self, member: str) -> None:
-        if self.ledger.abandon(member, self._context.settings(self.group), self._context.wall_time_ms()):
+        if self.ledger.abandon(member, self._settings(), self._context.wall_time_ms()):
             self._changed()
 
     def bury(self, spans: Sequence[tuple[int, int]]) -> None:
@@ -228,13 +252,16 @@ class Queue:
                 self.ledger.bury(first, stop)
             self._changed()
 
-    def trim(self) -> None:
-        if self._trimmed_offset < self.partition.log_start_offset:
-            self._trimmed_offset = self.partition.log_start_offset
-            if self.ledger.trim(self._trimmed_offset):
-                text = "share group %r has lost unfinished records of %s-%d: offsets below %d were deleted; check the topic's retention"
-                self._context.report(LOST, text, self.group, self.partition.topic, self.partition.index, self._trimmed_offset)
-                self._owner.write(self.group)
+    def trim(self) -> bool:
+        """Count deleted records as lost. Returns whether there were any; more may follow."""
+        partition, ledger = self.partition, self.ledger
+        lost = ledger.trim(partition.log_start_offset)
+        if lost:
+            self._context.counts["lost"] += lost
+            text = "share group %r has lost unfinished records of %s-%d, %d so far: offsets below %d were deleted"
+            self._context.report(LOST, text, self.group, partition.topic, partition.index, ledger.totals.lost, partition.log_start_offset, count=lost)
+            self._owner.write(self.group)
+        return bool(lost)
 
     def _changed(self, done: Callable[[ErrorCode], None] | None = None) -> None:
         self._owner.write(self.group, done)
@@ -264,7 +291,7 @@ class Queue:
         self._timer = None
         context, ledger = self._context, self.ledger
         now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
-        if ledger.expire(context.settings(self.group), now_ms, wall_ms):
+        if ledger.expire(self._settings(), now_ms, wall_ms):
             self._changed()
         ledger.end_delays(wall_ms)
         if now_ms - self._used_ms >= IDLE_MS and not self._loader.busy:

@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from broker.errors import ErrorCode, KafkaError
+from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress, ShareCommand
 from broker.partition.waiters import FetchWaiters
 from broker.shares.context import ShareContext
+from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.queue import Queue
 
 GROUPS_MAX = 200
-GROUP_RUNS_MAX = 50_000
-PARTITION_RUNS_MAX = 100_000
-"""The whole state must fit into one entry."""
+UNPAGED_RUNS_MAX = 100_000
+"""The limit of a partition until the upgrade is finalized. Version 0.2.0 has room for no more."""
 FREE_RUNS = 200
-"""A group with fewer runs goes on while others have reached the limit of the partition or the node."""
+"""A group with fewer runs goes on while others have reached the limit."""
 
 
 class PartitionQueues:
@@ -33,15 +34,15 @@ class PartitionQueues:
         partition.shares.lead(self)
         for queue in self.queues.values():
             queue.open = True
-            if queue.ledger.dead:
+            if queue.ledger.waiting.dead:
                 has_dead(queue)
 
     def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None]) -> None:
         """Let a group begin at `offset`. It gets no records until that is committed: the next leader could choose a later one. Raises KafkaError."""
-        if group not in self.queues and (len(self.queues) >= GROUPS_MAX or self.context.crowded):
+        if group not in self.queues and (len(self.queues) >= GROUPS_MAX or self.context.overfull):
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)
-        queue = self.queues[group] = Queue(group, Progress(max(offset, self.partition.log_start_offset), {}), self)
+        queue = self.queues[group] = Queue(group, Progress(max(offset, self.partition.log_start_offset)), self)
 
         def committed(error: ErrorCode) -> None:
             queue.open = self.queues.get(group) is queue
@@ -59,26 +60,27 @@ class PartitionQueues:
             queue.close()
             self._deleted[group] = None
 
-    def run_count(self) -> int:
-        return sum(len(queue.ledger.runs) for queue in self.queues.values())
+    def _paged(self) -> bool:
+        return self.partition.shares.paged or is_finalized(self.context.image(), RELEASE_0_3)
 
     def room(self, queue: Queue) -> int:
-        """How many runs of new records the queue may add."""
-        used = len(queue.ledger.runs)
-        if used < FREE_RUNS or self.context.crowded:
-            return FREE_RUNS - used
-        return min(GROUP_RUNS_MAX - used, PARTITION_RUNS_MAX - self.run_count())
+        """How many runs of new records the queue may add now."""
+        full = self.context.crowded or (not self._paged() and sum(len(one.ledger.waiting) for one in self.queues.values()) >= UNPAGED_RUNS_MAX)
+        return FREE_RUNS - len(queue.ledger.waiting) if full else RUNS_PER_STEP
 
     def write(self, group: str, done: Callable[[ErrorCode], None] | None = None) -> None:
         self._changed[group] = None
         self.partition.shares.write(done)
         self.partition.group.mark_dirty()
-        if (queue := self.queues.get(group)) is not None and queue.ledger.dead:
+        if (queue := self.queues.get(group)) is not None and queue.ledger.waiting.dead:
             self._has_dead(queue)
 
     def next_command(self, number: int, whole: bool) -> ShareCommand:
         groups = list(self.queues) if whole else [group for group in self._changed if group in self.queues]
-        command = ShareCommand(number, whole, list(self._deleted), {group: self.queues[group].ledger.take_change(whole) for group in groups})
+        paged = self._paged()
+        command = ShareCommand(
+            number, whole, list(self._deleted), {group: self.queues[group].ledger.take_change(whole, paged) for group in groups}, paged
+        )
         self._changed, self._deleted = {}, {}
         return command
 

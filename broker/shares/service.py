@@ -13,6 +13,8 @@ from broker.shares.administration import ShareAdministration
 from broker.shares.calls import Peers
 from broker.shares.context import ShareContext
 from broker.shares.dead_letters import DeadLetters
+from broker.shares.freshness import Freshness
+from broker.shares.keeping import Keeper
 from broker.shares.positions import Positions
 from broker.shares.sessions import Sessions
 from broker.shares.starting import Starter
@@ -34,8 +36,10 @@ class ShareService:
         """`partitions`: the replicas that clients may use. `find`: see `Positions`."""
         self.context = context
         self.tasks = tasks
-        self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks).add)
+        freshness = Freshness(controller, tasks)
+        self.keeper = Keeper(context, freshness, tasks)
+        self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks, freshness).add)
         self.sessions = Sessions(context, self.table)
-        self.starter = Starter(context, coordinators, peers, tasks)
+        self.starter = Starter(context, coordinators, peers, tasks, freshness)
         self.positions = Positions(self.table, find, peers)
-        self.administration = ShareAdministration(coordinators, self.positions, context.image)
+        self.administration = ShareAdministration(coordinators, self.positions, context.image, freshness)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.settings.groups import GroupSettings
+from broker.settings.share_groups import RETENTION_HOLD
 
 
 class ShareSettings(NamedTuple):
@@ -18,6 +19,7 @@ class ShareSettings(NamedTuple):
     backoff_ms_max: int
     dead_letter_topic: str
     copies_records: bool
+    holds_retention: bool
 
     @staticmethod
     def of(group: GroupSettings) -> ShareSettings:
@@ -32,12 +34,13 @@ class ShareSettings(NamedTuple):
             backoff_ms_max=group.number("share.redelivery.backoff.max.ms"),
             dead_letter_topic=group.text("errors.deadletterqueue.topic.name"),
             copies_records=group.flag("errors.deadletterqueue.copy.record.enable"),
+            holds_retention=group.flag(RETENTION_HOLD),
         )
 
     def delay_ms(self, deliveries: int) -> int:
         """The wait after so many failed deliveries. It doubles with each."""
         return min(self.backoff_ms << (deliveries - 1), max(self.backoff_ms, self.backoff_ms_max))
 
-    def is_suspect(self, deliveries: int) -> bool:
-        """Whether records have failed so often that they are delivered in ever smaller portions, to find the bad one."""
-        return 2 * deliveries >= self.deliveries_max
+    def portion(self, asked: int, deliveries: int) -> int:
+        """The most records in a response with one that has failed so often. Ever smaller portions find the bad one."""
+        return 1 if deliveries + 1 >= self.deliveries_max else max(asked >> 2 * deliveries, 1)

@@ -6,7 +6,9 @@ that all nodes understand the commands: otherwise the group would not exist.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from functools import partial
+from typing import NamedTuple
 
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
@@ -14,18 +16,33 @@ from broker.coordinator.runtime.coordinators import Coordinators
 from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.operations.controller import sleep
-from broker.partition.partition import EARLIEST, LATEST, Partition
+from broker.partition.partition import Partition
 from broker.settings.share_groups import reset_duration_ms
 from broker.shares.calls import Call, Peers, called_back
 from broker.shares.context import BLOCKED, ShareContext
+from broker.shares.freshness import Freshness
 from broker.shares.queues import PartitionQueues
+from wal.entry import GroupId
 
 RETRY_MS = 200
 RUNNING_MAX = 500
+ARRIVALS_MAX, ARRIVAL_MS = 100_000, 60_000
+
+
+class _Arrival(NamedTuple):
+    """A partition at the first fetch of a group. However long the start takes, the group gets all records from then on."""
+
+    high_watermark: int
+    last_stable_offset: int
+    wall_ms: int
 
 
 class Starter:
-    def __init__(self, context: ShareContext, coordinators: Coordinators[GroupsMachine], peers: Peers, tasks: Tasks) -> None:
+    """`_arrivals`: each with the time of the group's last fetch, the oldest first."""
+
+    def __init__(self, context: ShareContext, coordinators: Coordinators[GroupsMachine], peers: Peers, tasks: Tasks, freshness: Freshness) -> None:
+        self._freshness = freshness
+        self._arrivals: OrderedDict[tuple[GroupId, str], tuple[int, _Arrival]] = OrderedDict()
         self._context = context
         self._coordinators = coordinators
         self._peers = peers
@@ -35,19 +52,34 @@ class Starter:
 
     def start(self, queues: PartitionQueues, group: str) -> None:
         """The waiters of `queues` are woken when it has succeeded or can be tried again."""
+        arrival = self._arrive(queues.partition, group)
         if (queues, group) not in self._running and len(self._running) < RUNNING_MAX:
             self._running.add((queues, group))
-            self._tasks.spawn(self._start(queues, group))
+            self._tasks.spawn(self._start(queues, group, arrival))
 
-    async def _start(self, queues: PartitionQueues, group: str) -> None:
+    def _arrive(self, partition: Partition, group: str) -> _Arrival:
+        arrivals, now_ms = self._arrivals, self._context.clock.now_ms()
+        known = arrivals.pop((partition.group_id, group), None)
+        while arrivals and (len(arrivals) >= ARRIVALS_MAX or now_ms - next(iter(arrivals.values()))[0] > ARRIVAL_MS):
+            arrivals.popitem(last=False)
+        arrival = _Arrival(partition.high_watermark, partition.last_stable_offset, self._context.wall_time_ms())
+        if known is not None and now_ms - known[0] <= ARRIVAL_MS:
+            arrival = known[1]
+        arrivals[partition.group_id, group] = now_ms, arrival
+        return arrival
+
+    async def _start(self, queues: PartitionQueues, group: str, arrival: _Arrival) -> None:
         partition = queues.partition
         try:
-            offset = await self._first_offset(partition, group)
             initial_partitions = await self._reads.ask(self._coordinator_of(group), (group, partition.topic_id))
+            await self._freshness.wait()
+            offset = await self._first_offset(partition, group, arrival)
             if partition.index >= initial_partitions:  # producers may find an added partition before the members do (KAFKA-20742)
                 offset = partition.log_start_offset
             if partition.shares.writer is queues and group not in queues.queues:
                 await called_back(partial(queues.reset, group, offset))
+            if group in queues.queues:
+                self._arrivals.pop((partition.group_id, group), None)
         except KafkaError as error:
             self._context.report(BLOCKED, "share group %r cannot begin to read %s-%d yet: %s", group, partition.topic, partition.index, error)
             await sleep(self._context.clock, RETRY_MS)
@@ -55,17 +87,17 @@ class Starter:
             self._running.remove((queues, group))
         queues.waiters.wake()
 
-    async def _first_offset(self, partition: Partition, group: str) -> int:
+    async def _first_offset(self, partition: Partition, group: str, arrival: _Arrival) -> int:
         settings = self._context.settings(group)
-        end_offset = partition.last_stable_offset if settings.read_committed else partition.high_watermark
-        time_ms = EARLIEST if settings.offset_reset == "earliest" else LATEST
-        if (duration_ms := reset_duration_ms(settings.offset_reset)) is not None:
-            time_ms = max(self._context.wall_time_ms() - duration_ms, 0)
-        search = partial(partition.list_offset, time_ms, -1, settings.read_committed)
+        end_offset = arrival.last_stable_offset if settings.read_committed else arrival.high_watermark
+        duration_ms = reset_duration_ms(settings.offset_reset)
+        if duration_ms is None:
+            return partition.log_start_offset if settings.offset_reset == "earliest" else end_offset
+        search = partial(partition.list_offset, max(arrival.wall_ms - duration_ms, 0), -1, settings.read_committed)
         error, _, offset, _ = await called_back(lambda done: search(lambda *found: done(found)))
         if error:
             raise KafkaError(error)
-        return int(offset) if offset >= 0 else end_offset
+        return min(int(offset), end_offset) if offset >= 0 else end_offset
 
     def _coordinator_of(self, group: str) -> int:
         number = self._coordinators.partition_of(group)

@@ -8,13 +8,15 @@ from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import LOOK, Steps
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
+from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.queue import Queue
 from broker.shares.queues import PartitionQueues
 from wal.entry import GroupId
 
 SWEEP_MS = 2_000
 STORED_BYTES_MAX = 256 << 20
-RUN_BYTES, GROUP_BYTES = 500, 2_000
+"""It also keeps the compressed state of a partition small enough for one entry."""
+RUN_BYTES, GROUP_BYTES = 64, 2_000
 """Memory on a leader. A follower must have room to become one."""
 
 
@@ -59,9 +61,11 @@ class QueueTable:
         for partition in [one for one in self._partitions.values() if one.shares.groups]:
             runs = partition.shares.run_count()
             size += RUN_BYTES * runs + GROUP_BYTES * len(partition.shares.groups)
-            if runs and partition.leadership()[1]:
-                for queue in self.led(partition).queues.values():
-                    queue.trim()
+            if (runs or (partition.shares.first_unfinished() or 0) < partition.high_watermark) and partition.leadership()[1]:
+                for queue in list(self.led(partition).queues.values()):
+                    while queue.open and queue.trim():
+                        yield LOOK * RUNS_PER_STEP
             yield LOOK * len(partition.shares.groups)
         self.stored_bytes = size
         self._context.crowded = size >= self.stored_bytes_max
+        self._context.overfull = 4 * size >= 5 * self.stored_bytes_max

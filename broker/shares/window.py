@@ -5,29 +5,32 @@ Costs one step per batch. Records are parsed only in batches that contain the na
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
 
 from broker.partition.api import ReadResult
-from broker.partition.shares import Run
+from broker.partition.runs import Run
 from broker.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from broker.records.builder import rebuilt
 from broker.records.compression import CompressionError
 from broker.records.reader import RecordError, read_batch
+from broker.shares.cutting import OpenBatch
 from broker.shares.holds import HOLD_HEADER, held_until_ms
 from wal.entry import Buffer
 
 BATCHES_MAX = 2_000
 SEARCHED_BYTES_MAX = 16 << 20
 """A window ends early when it has this many batches, or after this many decompressed bytes."""
+OPENED_BYTES_MAX = 2 << 20
 _NAME = HOLD_HEADER.encode()
 
 
 class Window:
     """The log from offset `start` to before `stop`. Batches with records to deliver have the offsets `firsts[n]` to before `stops[n]`.
 
-    `runs`: their records that the ledger does not know yet. `unreadable_holds`: headers that were ignored.
+    `runs`: their records that the ledger does not know yet. `unreadable`: offset and reason of the times among them that were ignored.
+    `opened`: batches by their number, None if one cannot be read. `_breaks`: numbers of those with unused offsets inside or before them.
     """
 
     def __init__(self, start: int, result: ReadResult) -> None:
@@ -36,7 +39,10 @@ class Window:
         self.firsts: list[int] = []
         self.stops: list[int] = []
         self.runs: deque[Run] = deque()
-        self.unreadable_holds = 0
+        self.unreadable: deque[tuple[int, str]] = deque()
+        self.opened: dict[int, OpenBatch | None] = {}
+        self.size_bytes = len(self.data)
+        self._breaks: list[int] = []
         self._positions: list[int] = []
         self._ends: list[int] = []
         self._compressed = False
@@ -58,6 +64,8 @@ class Window:
             if attributes & CONTROL_BIT:
                 aborting.discard(producer_id)
             elif count and not (attributes & TRANSACTIONAL_BIT and producer_id in aborting):
+                if count <= last_delta or (self.stops and self.stops[-1] < first):
+                    self._breaks.append(len(self.firsts))
                 self.firsts.append(first)
                 self.stops.append(self.stop)
                 self._positions.append(position)
@@ -74,11 +82,31 @@ class Window:
     def next_offset(self, offset: int) -> int:
         """The first offset from `offset` on that may have a record."""
         place = self.place_of(offset)
+        if (batch := self.opened.get(place)) is not None:
+            return batch.next_offset(offset)
         return max(offset, self.firsts[place]) if place < len(self.firsts) else self.stop
 
-    def last_place(self, place: int, stop: int, bytes_max: int) -> int:
-        """The last batch that begins below `stop` and fits into `bytes_max`, with all from `place` on. Less than `place` if none fits."""
-        return min(bisect_left(self.firsts, stop), bisect_right(self._ends, self._positions[place] + bytes_max)) - 1
+    def last_whole(self, place: int, first: int, stop: int, bytes_max: int) -> int:
+        """The last of the batches from `place` on that hold each offset from `first`, and none from `stop`. Less than `place` if there is none.
+
+        Only the first may exceed `bytes_max`.
+        """
+        if self.firsts[place] != first or self.shape(place)[1] != self.stops[place] - first:
+            return place - 1
+        fitting = max(bisect_right(self._ends, self._positions[place] + bytes_max), place + 1)
+        following = bisect_right(self._breaks, place)
+        return min(bisect_right(self.stops, stop), fitting, *self._breaks[following : following + 1]) - 1
+
+    def shape(self, place: int) -> tuple[int, int]:
+        """The codec of a batch, and the number of its records."""
+        header = HEADER.unpack_from(self.data, self._positions[place])
+        return header[5] & CODEC_MASK, header[12]
+
+    def keep(self, place: int, batch: OpenBatch | None) -> None:
+        if self.size_bytes - len(self.data) > OPENED_BYTES_MAX:
+            self.opened, self.size_bytes = {}, len(self.data)
+        self.opened[place] = batch
+        self.size_bytes += batch.size_bytes if batch else 0
 
     def batches(self, place: int, last: int) -> memoryview:
         return memoryview(self.data)[self._positions[place] : self._ends[last]]
@@ -109,7 +137,7 @@ class Window:
                 if _NAME in plain:
                     self._add_held(rebuilt(batch, 0, plain, 0), first, stop, wall_ms)
             except (CompressionError, RecordError):
-                self.unreadable_holds += 1  # delivered as it is, so that consumers can reject it
+                self.unreadable.append((first, "the batch is damaged or too large"))  # delivered as it is, so that consumers can reject it
             self._add(first, stop, 0)
             if searched > SEARCHED_BYTES_MAX:
                 self.cut(stop)
@@ -125,8 +153,9 @@ class Window:
         for record in read_batch(batch):
             try:
                 due_ms = held_until_ms(record.headers)
-            except ValueError:
-                self.unreadable_holds += 1
+            except ValueError as error:
+                if record.offset >= self.start:
+                    self.unreadable.append((record.offset, str(error)))
                 continue
             if due_ms > wall_ms and first <= record.offset < stop:
                 self._add(first, record.offset, 0)

@@ -8,10 +8,12 @@ from typing import NamedTuple
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import NAMED_CONFIGS, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP
 from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RELEASE_0_3, check_finalized
 from broker.metadata.operations.draft import Draft
 from broker.settings import SettingDefinition
 from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription_of
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
+from broker.settings.share_groups import RETENTION_HOLD
 
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""
@@ -44,6 +46,8 @@ class NamedResources(NamedTuple):
         if len(name) + sum(len(key) + len(value) for key, value in configs.items()) > CHARACTERS_MAX:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, f"Name and settings of a {self.noun} may have {CHARACTERS_MAX} characters together.")
         self.validate(configs, before, draft.policy.broker_settings())
+        if RETENTION_HOLD in configs:  # an older leader of `__meta` refuses it as unknown
+            check_finalized(draft.image, RELEASE_0_3, f"The setting {RETENTION_HOLD}", ErrorCode.INVALID_CONFIG)
         if not before and len(self.stored(draft.image)) >= self.count_max:
             text = f"{self.count_max} {self.noun}s have settings, which is the limit. Delete settings that are not needed."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)

@@ -8,7 +8,20 @@ from collections.abc import Iterator
 from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
 from broker.shares.service import ShareService
 
-EVENTS = ("delivered", "accepted", "released", "rejected", "renewed", "skipped", "expired", "abandoned", "exhausted", "dead_lettered")
+EVENTS = (
+    "delivered",
+    "accepted",
+    "released",
+    "rejected",
+    "renewed",
+    "skipped",
+    "expired",
+    "abandoned",
+    "exhausted",
+    "dead_lettered",
+    "lost",
+    "unreadable_time",
+)
 
 
 def share_metrics(shares: ShareService) -> Iterator[Family]:
@@ -16,8 +29,14 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
     events = tuple(Sample({"event": event}, shares.context.counts[event]) for event in EVENTS)
     yield Family("chronik_share_records_total", COUNTER, "Records of share groups, by what has happened to them.", events)
     states: Counter[tuple[str, str, str]] = Counter()
+    failed: Counter[tuple[str, str, str]] = Counter()
     for queue in shares.table.queues():
-        for state, count in queue.ledger.records_by_state().items():
+        jobs = queue.jobs()
+        for outcome, count in (("dead", jobs.dead), ("lost", jobs.lost)):
+            failed[queue.group, queue.partition.topic, outcome] += count
+        for state, count in (("due", jobs.due), ("locked", jobs.locked), ("delayed", jobs.delayed), ("dead", jobs.dying)):
             states[queue.group, queue.partition.topic, state] += count
     samples = tuple(Sample({"group": group, "topic": topic, "state": state}, count) for (group, topic, state), count in states.items())
-    yield Family("chronik_share_pending_records", GAUGE, "Records that are locked, delayed, or dead and not yet in the dead-letter topic.", samples)
+    yield Family("chronik_share_pending_records", GAUGE, "Records that are due, locked, delayed, or dead and still without a letter.", samples)
+    samples = tuple(Sample({"group": group, "topic": topic, "outcome": outcome}, count) for (group, topic, outcome), count in failed.items())
+    yield Family("chronik_share_failed_records", GAUGE, "Records that are dead or lost, since the group began or was reset.", samples)

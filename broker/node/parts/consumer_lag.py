@@ -22,6 +22,7 @@ from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import sleep
 from broker.replicas.ends import End, PartitionEnds
+from broker.shares.jobs import Jobs, Position
 from broker.shares.positions import Positions
 from raft.api import Clock
 from wal.entry import GroupId
@@ -36,7 +37,7 @@ OFFSETS_MAX = 20_000
 CALL_TIMEOUT_MS = 3_000
 
 
-class PartitionLag(msgspec.Struct, frozen=True):
+class PartitionLag(msgspec.Struct, frozen=True, omit_defaults=True):
     """`lag_ms`: age of the oldest unread record by its timestamp, 0 if there is none, None if unknown."""
 
     topic: str
@@ -46,6 +47,7 @@ class PartitionLag(msgspec.Struct, frozen=True):
     lag: int
     lag_ms: int | None
     status: str
+    jobs: Jobs | None = None
 
 
 class GroupLag(msgspec.Struct, frozen=True):
@@ -134,17 +136,22 @@ class ConsumerLag:
         return [max(0, self._wall_time_ms() - time_ms) if time_ms >= 0 else None for time_ms in times_ms]
 
     async def _share_groups(self, shares: Positions) -> dict[str, GroupLag]:
-        """Their lag is the number of unfinished records. They commit no offsets to judge, and the oldest record may be delayed on purpose."""
+        """Their lag is the number of unfinished records. Status and age leave out those that are delayed on purpose."""
         found: dict[str, GroupLag] = {}
         for group in [one for machine in self._coordinators() for one in machine.managed.groups.values() if isinstance(one, ShareGroup)]:
             names = {one.group_id: (topic.name, one.partition) for topic in group.existing_topics() for one in topic.partitions}
             partitions, worst = [], LagStatus.OK
-            for partition_id, position in (await shares.read(group.group_id, names)).items():
+            positions = await shares.read(group.group_id, names)
+            due = {one: (*names[one], position.due_offset) for one, position in positions.items() if position.due_offset >= 0}
+            ages_ms = dict(zip(due, await self.ages_ms(list(due.values())), strict=True))
+            for partition_id, position in positions.items():
+                status = _queue_status(position, bool(group.members))
+                worst = max(worst, status)
                 if position.lag >= 0:
-                    status = LagStatus.STOPPED if position.lag and not group.members else LagStatus.OK
-                    worst = max(worst, status)
+                    age_ms = ages_ms.get(partition_id, 0 if position.jobs or not position.lag else None)
+                    age_ms = max(position.overdue_ms, age_ms or 0) or age_ms
                     offsets = position.start_offset, position.end_offset, position.lag
-                    partitions.append(PartitionLag(*names[partition_id], *offsets, None if position.lag else 0, status.name.lower()))
+                    partitions.append(PartitionLag(*names[partition_id], *offsets, age_ms, status.name.lower(), position.jobs))
             found[group.group_id] = _summary(group.group_id, group.state_name(), worst, partitions)
         return found
 
@@ -205,6 +212,13 @@ class ConsumerLag:
         status = history.status(now_ms)
         lag_ms = 0 if not lag else max(0, wall_ms - time_ms) if time_ms >= 0 else None
         return status, PartitionLag(one.topic, one.partition, value.offset, end_offset, lag, lag_ms, status.name.lower())
+
+
+def _queue_status(position: Position, has_members: bool) -> LagStatus:
+    """A partition whose leader does not respond delivers nothing."""
+    if not has_members and position.lag > (position.jobs.delayed if position.jobs else 0):
+        return LagStatus.STOPPED
+    return LagStatus.STALLED if position.stalled or position.error else LagStatus.OK
 
 
 def _summary(group: str, state: str, status: LagStatus, partitions: Sequence[PartitionLag]) -> GroupLag:

@@ -145,6 +145,7 @@ class Member:
         self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles)
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
+        self.retention.queues = self.shares.keeper
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
         self.scrubbing = _scrubbing(base)

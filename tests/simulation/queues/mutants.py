@@ -17,7 +17,7 @@ def _confirmed_without_a_write():
 
 
 def _holes_count_as_finished():
-    return [(Ledger, "take_change", lambda ledger, whole: Change(ledger.end_offset, []))]
+    return [(Ledger, "take_change", lambda ledger, whole, paged: Change(ledger.end_offset, []))]
 
 
 def _locks_end_early():

@@ -20,9 +20,9 @@ def test_members_get_different_records_within_their_limits():
     bench = Bench()
     for _ in range(4):
         bench.produce(3)
-    assert list(bench.join("a").fetch(max_records=4)) == [0, 1, 2, 3, 4, 5]
-    assert list(bench.join("b").fetch(max_records=2, share_acquire_mode=1)) == [6, 7]
-    assert list(bench.join("c").fetch(max_bytes=1)) == [8]
+    assert list(bench.join("a").fetch(max_records=4)) == [0, 1, 2]
+    assert list(bench.join("b").fetch(max_records=2, share_acquire_mode=1)) == [3, 4]
+    assert list(bench.join("c").fetch(max_bytes=1)) == [5]
 
 
 def test_an_acknowledgement_wakes_a_fetch_at_the_limit_of_locks():

@@ -83,6 +83,9 @@ class Bench:
         assert not self.beat(name).error_code
         return Member(self, name)
 
+    def jobs(self):
+        return self.result(lambda done: done(self.process.member.shares.table.led(self.partition()).queues["g"].position().jobs))
+
     def positions(self):
         """(start offset, lag) of each partition."""
         (group,) = self.call(DescribeShareGroupOffsetsRequest(groups=[DescribeShareGroupOffsetsRequestGroup(group_id="g", topics=None)])).groups

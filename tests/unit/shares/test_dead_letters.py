@@ -1,5 +1,7 @@
 """Dead-letter topics (KIP-1191)."""
 
+from random import Random
+
 import pytest
 
 from broker.shares.acknowledgements import Verdict
@@ -34,13 +36,14 @@ def test_records_wait_for_their_topic_through_a_crash_and_fit_into_it():
     bench = Bench({NAME: "dlq.g", COPY: "true"})
     bench.produce(10, {0: [("trace", b"7")]}, codec=4)
     bench.produce(value=b"x" * 2000)
-    reject(bench, 10)
+    bench.produce(value=Random(1).randbytes(2000))
+    reject(bench, 11)
     bench.restart()
     bench.create("dlq.g", {ENABLE: "true", "max.message.bytes": "1000"})
     bench.wait(5000)
     letters = bench.records("dlq.g")
-    assert [one.value for one in letters] == [b"v"] * 10 + [None] and ("trace", b"7") in letters[0].headers
-    assert bench.positions() == [(11, 0)]
+    assert [one.value for one in letters] == [b"v"] * 10 + [b"x" * 2000, None] and ("trace", b"7") in letters[0].headers
+    assert bench.positions() == [(12, 0)] and bench.process.node.base.troubles.counts()["dead_letter_without_value"] == 1
 
 
 @pytest.mark.parametrize(("name", "configs", "text"), [("other", {ENABLE: "true"}, "does not begin with"), ("dlq.g", {}, ENABLE)])

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from broker.records.reader import read_batches
-from broker.shares import queues
 from broker.shares.acknowledgements import Verdict
 from broker.shares.holds import HOLD_HEADER, TIME_MS_MAX, held_until_ms
+from broker.shares.table import GROUP_BYTES, RUN_BYTES
 from tests.unit.shares.bench import Bench
 
 
@@ -47,7 +47,7 @@ def test_held_records_come_at_their_time(codec, caplog):
     bench.produce(6, {1: until(due_ms + 1000), 2: until(5), 3: until(due_ms), 4: [(HOLD_HEADER, b"soon")]}, codec=codec)
     member = bench.join()
     assert list(member.fetch()) == [0, 2, 4, 5]
-    assert len(list(read_batches(member.parts[0].records))) == 6, "the batch is sent once"
+    assert [record.offset for record in read_batches(member.parts[0].records)] == [0, 2, 4, 5]
     assert "cannot be read" in caplog.text
     member.acknowledge(*((offset, offset, Verdict.ACCEPT) for offset in (0, 2, 4, 5)))
     bench.restart()
@@ -66,17 +66,46 @@ def test_a_record_that_is_due_is_not_overtaken():
     assert member.fetch() == {0: 1, 1: 1}
 
 
-def test_at_the_limit_later_records_wait(monkeypatch, caplog):
-    monkeypatch.setattr(queues, "GROUP_RUNS_MAX", 250)
-    bench = Bench()
-    bench.produce(251, {place: until(bench.wall_ms + 5000 * (place + 1)) for place in range(250)})
+def test_at_the_limit_only_large_queues_wait(caplog):
+    bench = Bench(partitions=2)
+    bench.process.member.shares.table.stored_bytes_max = GROUP_BYTES + 250 * RUN_BYTES
+    bench.produce(250, {place: until(bench.wall_ms + 20_000 + place) for place in range(250)})
     member = bench.join()
+    assert not member.fetch(max_wait_ms=3000)
+    bench.produce()
     assert not member.fetch() and "too many are delayed" in caplog.text
-    assert member.fetch(max_wait_ms=9000) == {0: 1}
-    assert member.fetch((0, 0, Verdict.ACCEPT)) == {250: 1}
+    bench.produce(index=1)
+    assert bench.join("b").fetch(partitions=(1,)) == {0: 1}
+    bench.wait(20_000)
+    assert 250 in member.fetch() | member.fetch()
 
 
-@pytest.mark.parametrize("value", [b"1700000000000", b" 1700000000000\n", b"2023-11-14T22:13:20Z", b"2023-11-14T23:13:20.000+01:00"])
+def test_failures_do_not_grow_the_state_far_beyond_the_limit():
+    bench = Bench({"share.redelivery.backoff.ms": 900_000})
+    bench.process.member.shares.table.stored_bytes_max = 200 * RUN_BYTES
+    bench.produce(1000)
+    member = bench.join()
+    for first in (0, 500):
+        member.fetch()
+        assert not member.acknowledge((first, first + 499, *[Verdict.ACCEPT, Verdict.RELEASE] * 250))
+        bench.wait(3000)
+    assert (bench.jobs().delayed, bench.jobs().due) == (250, 250)
+
+
+NUMBERS = [
+    b"1700000000000",
+    b" 1700000000000\n",
+    b"1700000000",
+    b"1699999999.9991",
+    b"1699999999999.25",
+    b"1.7E12",
+    b"17" + b"0" * 14,
+    b"17" + b"0" * 17,
+]
+DATES = [b'"2023-11-14T22:13:20Z"', b"2023-11-14 23:13:20.000+01:00", b"2023-11-14T19:13:20.000000000-03:00[America/Argentina/Buenos_Aires]"]
+
+
+@pytest.mark.parametrize("value", [*NUMBERS, *DATES, (1_700_000_000_000).to_bytes(8), (1_700_000_000).to_bytes(8)])
 def test_forms_of_a_time(value):
     assert held_until_ms([(HOLD_HEADER, b"1"), (HOLD_HEADER, value)]) == 1_700_000_000_000
 
@@ -84,15 +113,10 @@ def test_forms_of_a_time(value):
 def test_any_value_is_a_time_or_a_value_error():
     random = Random(1)
     for _ in range(2000):
-        value = bytearray(random.choice((b"1700000000000000", b"0001-01-01T00:00:00+01:00", b"9999-12-31T23:59:59-01:00")))
+        value = bytearray(random.choice((*NUMBERS, *DATES, b"0001-01-01T00:00:00+01:00", b"9999-12-31T23:59:59-01:00")))
         value[random.randrange(len(value))] = random.choice(b"0129-+:TZ \xff\0")
         try:
             time_ms = held_until_ms([(HOLD_HEADER, bytes(value[: random.randrange(40)]))])
         except ValueError:
             continue
         assert 0 <= time_ms <= TIME_MS_MAX
-
-
-def test_seconds_are_not_taken_for_a_time_in_1970():
-    with pytest.raises(ValueError, match="seconds"):
-        held_until_ms([(HOLD_HEADER, b"1800000000")])

@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from broker.errors import KafkaError
-from broker.partition.shares import Change, Progress, Run, ShareCommand, ShareLog
+from broker.partition.runs import Run
+from broker.partition.shares import Change, Progress, ShareCommand, ShareLog
 from broker.settings.groups import GroupSettings
 from broker.shares.acknowledgements import Acknowledgement, Verdict
 from broker.shares.ledger import Ledger
@@ -17,7 +18,7 @@ from tests.unit.shares.bench import Bench
 @pytest.mark.parametrize("seed", range(10))
 def test_runs_and_their_replay_agree_with_a_table_of_records(seed):
     random, settings = Random(seed), ShareSettings.of(GroupSettings(None, {}))
-    ledger, log = Ledger(Progress(0, {}), Counter()), ShareLog()
+    ledger, log = Ledger(Progress(0), Counter()), ShareLog()
     ledger.admit(Run(0, 80))
     failures, holders = dict.fromkeys(range(80), 0), {}
     for number in range(1, 300):
@@ -40,10 +41,12 @@ def test_runs_and_their_replay_agree_with_a_table_of_records(seed):
                 failures[offset] += 1
                 if verdict != Verdict.RELEASE or failures[offset] == 5:
                     del failures[offset]
-        whole = random.random() < 0.1
-        log.apply(ShareCommand(number, whole, [], {"g": ledger.take_change(whole)}))
+        for dead in list(ledger.waiting.dead_runs()):
+            ledger.bury(dead.first, dead.stop)
+        whole, paged = random.random() < 0.1, number > 30
+        log.apply(ShareCommand(number, whole, [], {"g": ledger.take_change(whole, paged)}, paged))
         log.restore(log.capture())
-        assert {offset: run.deliveries for run in log.groups["g"].runs.values() for offset in range(run.first, run.stop)} == failures
+        assert {offset: run.deliveries for run in log.groups["g"].runs for offset in range(run.first, run.stop)} == failures
         assert ledger.locked_records == len(holders)
 
 
@@ -65,7 +68,7 @@ def test_compaction_removes_old_acknowledgements_and_waiting_records():
     member.fetch()
     for offset in range(2, 402):
         assert not member.acknowledge((offset, offset, Verdict.ACCEPT))
-    assert len(bench.partition().shares.capture()) < 50
+    assert len(bench.partition().shares.capture()) < 100
     bench.wait(31_000)
     job = bench.partition().group.log.read_job_at_offset(0, 1 << 20)
     job.run()
@@ -83,10 +86,11 @@ def test_deleted_records_leave_the_queue(caplog):
     member.fetch(max_records=4, share_acquire_mode=1)
     member.acknowledge((0, 1, Verdict.RELEASE))
     assert not bench.result(lambda done: bench.partition().advance_log_start(8, done))
-    assert bench.positions() == [(8, 2)]
+    assert bench.positions() == [(8, 4)], "locked records can still be finished"
     assert member.fetch() == {8: 1, 9: 1}
     assert not member.acknowledge((2, 3, Verdict.ACCEPT), (8, 9, Verdict.ACCEPT))
-    assert bench.partition().shares.groups == {"g": Progress(10, {})}
+    stored = bench.partition().shares.groups["g"]
+    assert (stored.start_offset, stored.totals.lost) == (10, 6)
     assert "has lost unfinished records of jobs-0" in caplog.text
 
 

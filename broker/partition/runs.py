@@ -1,0 +1,192 @@
+"""Unfinished records of a share group, in pages of plain numbers. A run takes 26 bytes, and a change touches one page. Pure."""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import compress as selected
+
+import msgspec
+
+from broker.records.compression import CompressionError, compress, decompress
+from wal.errors import DamageError
+
+PAGE_RUNS = 512
+NEVER = (1 << 63) - 1
+"""The time that a page holds for a run with a cause."""
+_TYPES, _RUN_BYTES, _ZSTD = "qqqH", 26, 4
+
+
+class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Unfinished records from `first` to before `stop`. `deliveries`: those that have failed. `due_ms`: wall time before which they are not
+    delivered. `cause`: why they wait for the dead-letter topic, 0 if they do not."""
+
+    first: int
+    stop: int
+    deliveries: int = 0
+    due_ms: int = 0
+    cause: int = 0
+
+    def part(self, first: int, stop: int) -> Run:
+        return Run(first, stop, self.deliveries, self.due_ms, self.cause)
+
+
+class _Page:
+    """Runs in the order of their offsets. `dead`: records with a cause. `packed`: the stored form, empty after a change."""
+
+    __slots__ = ("columns", "dead", "firsts", "lengths", "marks", "packed", "times")
+
+    def __init__(self, columns: list[array[int]], packed: bytes = b"") -> None:
+        self.columns = columns
+        self.firsts, self.lengths, self.times, self.marks = columns
+        self.packed = packed
+        self.dead = sum(selected(self.lengths, map(NEVER.__eq__, self.times))) if NEVER in self.times else 0
+
+    def run(self, place: int) -> Run:
+        first, mark = self.firsts[place], self.marks[place]
+        return Run(first, first + self.lengths[place], mark & 0xFF, 0 if mark >> 8 else self.times[place], mark >> 8)
+
+    def pack(self) -> bytes:
+        if not self.packed:
+            self.packed = bytes(compress(_ZSTD, b"".join(map(_little_endian, self.columns))))
+        return self.packed
+
+    @staticmethod
+    def unpack(packed: bytes) -> _Page:
+        try:
+            data = bytes(decompress(_ZSTD, packed, 1 << 20))
+        except CompressionError as cause:
+            raise DamageError(f"a page of a share group cannot be decoded: {cause}") from cause
+        if not data or len(data) % _RUN_BYTES:
+            raise DamageError(f"a page of a share group has {len(data)} bytes")
+        width = len(data) // _RUN_BYTES * 8
+        return _Page([_little_endian(array(kind, data[at * width : (at + 1) * width])) for at, kind in enumerate(_TYPES)], packed)
+
+
+def _little_endian(column: array[int]) -> array[int]:
+    if sys.byteorder == "big":
+        column = column[:]
+        column.byteswap()
+    return column
+
+
+class RunTable:
+    """Runs by their first offset. `records` counts the records of all runs, `dead` those with a cause.
+
+    No page is empty. `_starts` and `_times` hold the lowest offset and time of each. `_earliest` is the lowest of `_times`, if it is known.
+    """
+
+    __slots__ = ("_count", "_earliest", "_pages", "_starts", "_times", "dead", "records")
+
+    def __init__(self, pages: Iterable[_Page] = ()) -> None:
+        self._pages = list(pages)
+        self._starts = [page.firsts[0] for page in self._pages]
+        self._times = [min(page.times) for page in self._pages]
+        self._earliest: int | None = None
+        self._count = sum(len(page.firsts) for page in self._pages)
+        self.records = sum(sum(page.lengths) for page in self._pages)
+        self.dead = sum(page.dead for page in self._pages)
+
+    @staticmethod
+    def unpack(pages: Iterable[bytes]) -> RunTable:
+        """Raises DamageError."""
+        return RunTable(map(_Page.unpack, pages))
+
+    def pack(self) -> list[bytes]:
+        return [page.pack() for page in self._pages]
+
+    def copy(self) -> RunTable:
+        return RunTable(_Page([column[:] for column in page.columns], page.packed) for page in self._pages)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[Run]:
+        return (page.run(place) for page in self._pages for place in range(len(page.firsts)))
+
+    @property
+    def first_offset(self) -> int:
+        return self._starts[0] if self._starts else NEVER
+
+    @property
+    def earliest_ms(self) -> int:
+        if self._earliest is None:
+            self._earliest = min(self._times, default=NEVER)
+        return self._earliest
+
+    def earliest(self) -> Run:
+        """The run that is due first. There must be one."""
+        page = self._pages[self._times.index(self.earliest_ms)]
+        return page.run(page.times.index(self.earliest_ms))
+
+    def due_records(self, wall_ms: int) -> int:
+        pages = selected(self._pages, map(wall_ms.__ge__, self._times))
+        return sum(sum(selected(page.lengths, map(wall_ms.__ge__, page.times))) for page in pages)
+
+    def dead_runs(self) -> Iterator[Run]:
+        return (page.run(place) for page in self._pages if page.dead for place, time_ms in enumerate(page.times) if time_ms == NEVER)
+
+    def put(self, run: Run) -> None:
+        """Add a run, or replace the one with its first offset."""
+        first, length, time_ms = run.first, run.stop - run.first, NEVER if run.cause else run.due_ms
+        if self._pages and first <= self._pages[-1].firsts[-1]:
+            self.pop(first)
+        if not self._pages:
+            self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES])], [first], [time_ms]
+        number = max(bisect_right(self._starts, first) - 1, 0)
+        page = self._pages[number]
+        place = bisect_left(page.firsts, first)
+        page.firsts.insert(place, first)
+        page.lengths.insert(place, length)
+        page.times.insert(place, time_ms)
+        page.marks.insert(place, run.cause << 8 | run.deliveries)
+        self._account(page, run, 1)
+        self._starts[number] = page.firsts[0]
+        if time_ms < self._times[number]:
+            self._times[number] = time_ms
+        if self._earliest is not None and time_ms < self._earliest:
+            self._earliest = time_ms
+        if len(page.firsts) > PAGE_RUNS:
+            at = PAGE_RUNS if place == PAGE_RUNS and page is self._pages[-1] else PAGE_RUNS // 2
+            self._replace(number, 1, [_Page([column[part] for column in page.columns]) for part in (slice(at), slice(at, None))])
+
+    def pop(self, first: int) -> Run | None:
+        number = bisect_right(self._starts, first) - 1
+        if number < 0:
+            return None
+        page = self._pages[number]
+        place = bisect_left(page.firsts, first)
+        if place == len(page.firsts) or page.firsts[place] != first:
+            return None
+        run, time_ms = page.run(place), page.times[place]
+        for column in page.columns:
+            del column[place]
+        self._account(page, run, -1)
+        if time_ms == self._earliest:
+            self._earliest = None
+        if not page.firsts:
+            self._replace(number, 1, [])
+        elif number and len(page.firsts) + len(self._pages[number - 1].firsts) <= PAGE_RUNS // 2:
+            self._replace(number - 1, 2, [_Page([low + high for low, high in zip(self._pages[number - 1].columns, page.columns, strict=True)])])
+        else:
+            self._starts[number] = page.firsts[0]
+            if time_ms == self._times[number] != page.times[0]:
+                self._times[number] = min(page.times)
+        return run
+
+    def _account(self, page: _Page, run: Run, sign: int) -> None:
+        records = sign * (run.stop - run.first)
+        page.packed = b""
+        self._count += sign
+        self.records += records
+        if run.cause:
+            page.dead += records
+            self.dead += records
+
+    def _replace(self, number: int, count: int, pages: list[_Page]) -> None:
+        span = slice(number, number + count)
+        self._pages[span] = pages
+        self._starts[span] = [page.firsts[0] for page in pages]
+        self._times[span] = [min(page.times) for page in pages]

@@ -1,0 +1,58 @@
+"""Cuts single records out of a batch, so that a member receives only what is locked for it. The result looks like a compacted batch. Pure."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+
+from broker.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
+from broker.records.builder import seal
+from broker.records.record_scan import record_positions, unsigned
+from wal.entry import Buffer
+
+
+class OpenBatch:
+    """A batch whose records can be taken one by one. Record `n` has the offset `offsets[n]`."""
+
+    def __init__(self, batch: Buffer, records: bytes) -> None:
+        """`records`: those of `batch`, decompressed. Raises IndexError or ValueError if they are malformed."""
+        self._header = HEADER.unpack_from(batch)
+        first, span, count = self._header[0], self._header[6] + 1, self._header[12]
+        self._records = memoryview(records)
+        self._positions = array("I", record_positions(records, count))
+        self.offsets: Sequence[int] = range(first, first + span)
+        if count != span:
+            deltas = [_offset_delta(records, position) for position in self._positions[:-1]]
+            if deltas != sorted(set(deltas)) or deltas[-1] >= span:
+                raise ValueError("the offsets of the records do not match their batch")
+            self.offsets = array("q", [first + delta for delta in deltas])
+        self.size_bytes = len(records) + 12 * count
+
+    def next_offset(self, offset: int) -> int:
+        """The first offset from `offset` on that has a record, or else the end of the batch."""
+        place = bisect_left(self.offsets, offset)
+        return self.offsets[place] if place < len(self.offsets) else int(self._header[0] + self._header[6] + 1)
+
+    def take(self, first: int, count: int, bytes_max: int) -> tuple[memoryview, int]:
+        """The record at `first` and those that follow without a gap, up to `count` and `bytes_max`. Also returns their number."""
+        offsets, positions = self.offsets, self._positions
+        place = bisect_left(offsets, first)
+        fitting = bisect_right(positions, positions[place] + bytes_max) - 1 - place
+        count = bisect_right(range(max(min(count, fitting), 1)), first, key=lambda step: offsets[place + step] - step)
+        return self._records[positions[place] : positions[place + count]], count
+
+    def build(self, pieces: Sequence[memoryview], count: int, stop: int) -> bytearray:
+        """An uncompressed batch of `count` taken records, of which the last lies before `stop`."""
+        fields = list(self._header)
+        fields[1] = HEADER_BYTES - LOG_OVERHEAD_BYTES + sum(map(len, pieces))
+        fields[5] &= ~CODEC_MASK
+        fields[6], fields[12] = stop - 1 - fields[0], count
+        batch = bytearray().join((HEADER.pack(*fields), *pieces))
+        seal(batch)
+        return batch
+
+
+def _offset_delta(records: bytes, position: int) -> int:
+    timestamp_at = unsigned(records, position)[1] + 1
+    return unsigned(records, unsigned(records, timestamp_at)[1])[0] >> 1

@@ -1,0 +1,44 @@
+"""What the leader of a partition reports about a share group."""
+
+from __future__ import annotations
+
+import msgspec
+
+from broker.errors import ErrorCode
+
+
+class Jobs(msgspec.Struct, frozen=True):
+    """Records by their state. `due` includes all offsets that the group has not read yet. `dying` ones wait for the dead-letter topic.
+
+    The last three count since the group began or was reset; see `broker.partition.shares.Totals`.
+    """
+
+    due: int = 0
+    delayed: int = 0
+    locked: int = 0
+    dying: int = 0
+    dead: int = 0
+    lost: int = 0
+    unreadable_times: int = 0
+
+    @property
+    def unfinished(self) -> int:
+        return self.due + self.delayed + self.locked + self.dying
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """`start_offset`, `lag`: -1 if the group has not read the partition. Version 0.2.0 sends and reads the first six fields.
+
+    `overdue_ms`: the longest that a delayed record has been due. `due_offset`: the first due record without a delay, -1 if there is none.
+    """
+
+    error: ErrorCode = ErrorCode.NONE
+    message: str = ""
+    start_offset: int = -1
+    end_offset: int = -1
+    lag: int = -1
+    leader_epoch: int = -1
+    jobs: Jobs | None = None
+    overdue_ms: int = 0
+    due_offset: int = -1
+    stalled: bool = False
