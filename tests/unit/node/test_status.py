@@ -22,12 +22,10 @@ from broker.node.health.problems import Problem, partition_problems
 from broker.node.health.status import NodeView
 from broker.node.parts.consumer_lag import GroupLag, PartitionLag
 from broker.node.parts.progress import Progress
-from broker.partition.shares import Progress as ShareProgress
-from broker.partition.shares import Run
 from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs
-from broker.shares.ledger import Ledger
+from broker.shares.jobs import Jobs
 from raft.api import ReplicaStatus
 from raft.core.core import Role
 from raft.core.membership import Membership
@@ -135,7 +133,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})
-    queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), ledger=Ledger(ShareProgress(3, {0: Run(0, 3, 1, 9)}), Counter()))
+    queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), jobs=lambda: Jobs(delayed=3))
     parts = {
         "mirrors": SimpleNamespace(running={}),
         "retention": retention,
