@@ -292,6 +292,8 @@ class Partition:
             newest_of_entry = -1
         entry.max_timestamp = newest_of_entry
         self._applied_bytes += entry.size
+        if self.shares.number:
+            self.shares.count_records(entry.index, entry.size + ENTRY_OVERHEAD_BYTES)
         self._marks.high_watermark = end_offset
         if self._observer is not None:
             self._observer.on_data(entry.chunks)
@@ -299,8 +301,9 @@ class Partition:
     def _apply_command(self, entry: Entry) -> None:
         command = decode_command(entry.payload())
         if isinstance(command, ShareCommand):
+            if not self.shares.number:
+                self.shares.count_records(entry.index, self._rolling.applied_bytes)
             self.shares.apply(command)
-            self.shares.count_entry(entry.index, entry.size + ENTRY_OVERHEAD_BYTES)
         elif isinstance(command, CopyState):
             self._apply_copy_state(command)
         elif isinstance(command, LogStart):

@@ -107,7 +107,7 @@ class ShareLog:
     """Applied state: `groups`, the `number` of the last command, and that of the last whole one. Everything else exists only on the leader.
 
     `wanted`: the writer has changes to propose. `_room_bytes`: changes that may be written before the next whole state.
-    `_written`, on every replica: (index of a command, bytes of it and of the later ones in its segment). `_rolled`: a segment has begun since.
+    `_written`, on every replica: (an index, bytes of the records from there on in its segment). `_rolled`: a segment has begun since.
     """
 
     __slots__ = ("_proposed", "_rolled", "_room_bytes", "_waiting", "_written", "groups", "number", "paged", "wanted", "whole_number", "writer")
@@ -178,7 +178,7 @@ class ShareLog:
         """The lowest offset that any group still needs. None without groups."""
         return min((progress.start_offset for progress in self.groups.values()), default=None)
 
-    def count_entry(self, index: int, size_bytes: int) -> None:
+    def count_records(self, index: int, size_bytes: int) -> None:
         index, before = (index, 0) if self._rolled else self._written.pop()
         self._written.append((index, before + size_bytes))
         self._rolled = False
@@ -189,15 +189,15 @@ class ShareLog:
         self._rolled = True
 
     def record_bytes(self, segments: Sequence[SegmentSummary]) -> Sequence[SegmentSummary]:
-        """The segments without the bytes of our commands. Compaction has removed those from the segments that it has rewritten."""
-        if not self._written:
+        """The segments with the size of their records alone, so that acknowledgements and the padding of their writes push out no record."""
+        if not self.number:
             return segments
-        found, starts = list(segments), [one.first_index for one in segments]
+        starts = [one.first_index for one in segments]
+        sizes = {place: 0 for place, one in enumerate(segments) if one.first_offset == one.end_offset}
         for index, size in self._written:
             place = bisect_right(starts, index) - 1
-            if place >= 0 and (one := found[place]).rewritten_ms < 0:
-                found[place] = one._replace(size_bytes=max(one.size_bytes - size, one.state_bytes))
-        return found
+            sizes[place] = sizes.get(place, 0) + size
+        return [one._replace(size_bytes=min(one.size_bytes, one.state_bytes + sizes.get(at, one.size_bytes))) for at, one in enumerate(segments)]
 
     # On the leader
 

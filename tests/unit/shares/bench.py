@@ -1,8 +1,9 @@
-"""One whole node in virtual time, with the topic `jobs` and members of the share group `g` that speak Kafka's protocol."""
+"""Whole nodes in virtual time, with the topic `jobs` and members of the share group `g` that speak Kafka's protocol."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from broker.metadata.operations.operations import NewTopic
 from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup
@@ -13,20 +14,48 @@ from broker.records.reader import Record, read_batches
 from tests.simulation.queues.wire import Wire, acknowledge_request, acquired, fetch_request, group_settings
 from tests.simulation.whole.cluster import WholeCluster
 
-BROKER = {"offsets.topic.num.partitions": "1", "default.replication.factor": "1", "log.cleaner.backoff.ms": "500"}
+BROKER = {"offsets.topic.num.partitions": "1", "log.cleaner.backoff.ms": "500"}
 
 
 class Bench:
-    def __init__(self, group=None, topic=None, broker=None, partitions=1):
-        self.cluster = WholeCluster(2, nodes=1)
-        self.cluster.seeds = (1,)
+    """`process`: the leader of jobs-0."""
+
+    def __init__(self, group=None, topic=None, broker=None, partitions=1, nodes=1):
+        self.cluster = WholeCluster(2, nodes=nodes)
+        self.cluster.seeds = tuple(self.cluster.nodes)
         self.process = self.cluster.nodes[1]
-        self.process.configure = lambda config: replace(config, kafka=BROKER | (broker or {}))
-        self.restart()
+        for process in self.cluster.nodes.values():
+            process.configure = lambda config: replace(config, kafka=BROKER | {"default.replication.factor": str(nodes)} | (broker or {}))
+            process.start()
+        self.until(lambda: all(one.serving and len(one.image.brokers) == nodes for one in self.cluster.nodes.values()))
         self.topic_id = self.create("jobs", topic, partitions)
         self.configure({"share.auto.offset.reset": "earliest", **(group or {})})
         self.call(FindCoordinatorRequest(coordinator_keys=["g"]))
         self.wait(200)
+        self.process = self.leader("jobs")
+
+    def leader(self, topic):
+        def leaders():
+            replicas = ((one, one.member.replicas.get(topic, 0)) for one in self.cluster.nodes.values() if one.serving)
+            return [one for one, replica in replicas if replica is not None and replica.leadership()[1]]
+
+        self.until(leaders)
+        return leaders()[0]
+
+    def ask_coordinator(self, request):
+        return self.call(request, Wire(self.leader("__consumer_offsets")))
+
+    def watched(self):
+        """The group as the admin API, `kraft-ctl` and the console get it."""
+        process = self.leader("__consumer_offsets")
+        watch, done = process.member.consumer_lag, []
+
+        async def refresh():
+            done.append(await watch.refresh())
+
+        process.clock.run(lambda: process.node.base.tasks.spawn(refresh()))
+        self.until(lambda: done)
+        return watch.groups["g"]
 
     def wait(self, ms):
         self.cluster.scheduler.run_until(self.cluster.scheduler.now_us + 1000 * ms)
@@ -50,10 +79,12 @@ class Bench:
     def restart(self):
         self.process.crash("none")
         self.process.start()
-        self.until(lambda: self.process.serving and all(one.leadership()[1] for one in self.process.partitions.values()))
+        self.until(lambda: self.process.serving and all(one.group.leader > 0 for one in self.process.partitions.values()))
+        self.leader("__consumer_offsets")
+        self.process = self.leader("jobs")
 
     def create(self, name, configs=None, partitions=1):
-        wanted = [NewTopic(name, partitions, 1, configs=configs or {})]
+        wanted = [NewTopic(name, partitions, len(self.cluster.nodes), configs=configs or {})]
         work = lambda process: process.node.base.controller.create_topics(wanted, 5_000, False)  # noqa: E731
         return self.result(lambda done: self.cluster.administrator.ask(work, done))[0].topic.topic_id
 
@@ -73,11 +104,14 @@ class Bench:
         assert not self.result(lambda done: self.partition(index=index).append(memoryview(batch), -1, done)).error
 
     def records(self, name):
-        return list(read_batches(b"".join(self.result(lambda done: self.partition(name).read(0, 1 << 20, -1, False, True, done)).chunks)))
+        partition, found = self.leader(name).member.replicas.get(name, 0), []
+        while len(found) < partition.high_watermark:
+            found += read_batches(b"".join(self.result(partial(partition.read, len(found), 1 << 20, -1, False, True)).chunks))
+        return found
 
     def beat(self, member, epoch=0, topics=None):
         topics = ["jobs"] if topics is None and not epoch else topics
-        return self.call(ShareGroupHeartbeatRequest(group_id="g", member_id=member, member_epoch=epoch, subscribed_topic_names=topics))
+        return self.ask_coordinator(ShareGroupHeartbeatRequest(group_id="g", member_id=member, member_epoch=epoch, subscribed_topic_names=topics))
 
     def join(self, name="a"):
         assert not self.beat(name).error_code
@@ -88,7 +122,9 @@ class Bench:
 
     def positions(self):
         """(start offset, lag) of each partition."""
-        (group,) = self.call(DescribeShareGroupOffsetsRequest(groups=[DescribeShareGroupOffsetsRequestGroup(group_id="g", topics=None)])).groups
+        (group,) = self.ask_coordinator(
+            DescribeShareGroupOffsetsRequest(groups=[DescribeShareGroupOffsetsRequestGroup(group_id="g", topics=None)])
+        ).groups
         return [(one.start_offset, one.lag) for topic in group.topics for one in topic.partitions]
 
 

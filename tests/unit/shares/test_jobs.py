@@ -1,0 +1,113 @@
+"""No job is skipped, repeated or pushed out for the sake of others, and a queue that stands still says so."""
+
+from random import Random
+
+import pytest
+
+from broker.errors import ErrorCode, KafkaError
+from broker.records.batch import HEADER_BYTES
+from broker.records.builder import build_batch
+from broker.records.reader import Record
+from broker.shares.acknowledgements import Verdict
+from broker.shares.cutting import OpenBatch
+from broker.shares.dead_letters import ENABLE
+from broker.shares.freshness import Freshness
+from broker.shares.holds import HOLD_HEADER
+from broker.shares.jobs import Jobs
+from tests.unit.shares.bench import Bench
+
+OFTEN = {"log.retention.check.interval.ms": "500"}
+
+
+async def cut_off(_):
+    raise KafkaError(ErrorCode.REQUEST_TIMED_OUT)
+
+
+@pytest.mark.parametrize(("reset", "offsets"), [("latest", [1]), ("earliest", [0, 1])])
+def test_a_late_start_has_current_settings_and_skips_nothing_since_the_first_fetch(reset, offsets, monkeypatch):
+    bench = Bench({"share.auto.offset.reset": "latest"})
+    bench.produce()
+    member = bench.join()
+    monkeypatch.setattr(Freshness, "wait", cut_off)
+    assert not member.fetch()
+    bench.produce()
+    bench.configure({"share.auto.offset.reset": reset})
+    monkeypatch.undo()
+    assert list(member.fetch(max_wait_ms=2000)) == offsets
+
+
+def test_nothing_is_dropped_while_the_settings_may_be_stale(monkeypatch):
+    bench = Bench(topic={"retention.ms": "3000"}, broker=OFTEN)
+    bench.create("dlq.g", {ENABLE: "true"})
+    bench.produce(2)
+    member = bench.join()
+    member.fetch()
+    monkeypatch.setattr(Freshness, "wait", cut_off)
+    member.acknowledge((0, 1, Verdict.REJECT, Verdict.RELEASE))
+    bench.wait(8000)
+    bench.configure({"errors.deadletterqueue.topic.name": "dlq.g", "share.retention.hold.enable": "true"})
+    monkeypatch.undo()
+    bench.wait(3000)
+    assert len(bench.records("dlq.g")) == 1 and bench.jobs() == Jobs(due=1, dead=1)
+    bench.configure({"share.retention.hold.enable": "false"})
+    bench.wait(5000)
+    assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == Jobs(dead=1, lost=1)
+
+
+def test_a_poison_job_repeats_few_others():
+    bench = Bench()
+    bench.produce(5000)
+    member, runs = bench.join(), 0
+    while offsets := list(member.fetch()):
+        runs += len(offsets)
+        assert not member.acknowledge((offsets[0], offsets[-1], Verdict.RELEASE if 2222 in offsets else Verdict.ACCEPT))
+    assert runs <= 5001 + 500 + 125 + 31 + 7 and bench.jobs() == Jobs(dead=1)
+
+
+def test_acknowledgements_do_not_count_towards_retention_bytes():
+    bench = Bench(topic={"retention.bytes": "20000", "segment.ms": "3000"}, broker=OFTEN)
+    bench.produce(401)
+    member = bench.join()
+    member.fetch()
+    bench.until(lambda: len(bench.partition().segments()) > 1)
+    bench.produce()
+    for offset in range(400):
+        assert not member.acknowledge((offset, offset, Verdict.ACCEPT))
+    bench.wait(2000)
+    bench.restart()
+    bench.wait(2000)
+    assert sum(one.size_bytes for one in bench.partition().segments()) > 40_000 and bench.jobs() == Jobs(due=2)
+    bench.produce(value=bytes(30_000))
+    bench.until(lambda: bench.jobs().lost)
+
+
+def test_status_and_age_leave_out_delayed_jobs():
+    bench = Bench(broker={"group.share.record.lock.duration.ms": "2000"})
+    bench.produce(2, {0: [(HOLD_HEADER, b"%d" % (bench.wall_ms + 15_000))], 1: [(HOLD_HEADER, b"soon")]})
+    member = bench.join()
+    member.fetch()
+    member.acknowledge((1, 1, Verdict.ACCEPT))
+    bench.wait(12_000)
+    (report,) = bench.watched().partitions
+    assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, Jobs(delayed=1, unreadable_times=1))
+    bench.wait(4000)
+    assert bench.watched().status == "ok"
+    bench.wait(11_000)
+    assert bench.watched().status == "stalled" and 12_000 <= bench.watched().lag_ms < 13_000
+    member.fetch()
+    bench.produce()
+    member.acknowledge((0, 0, Verdict.ACCEPT))
+    bench.wait(1000)
+    assert bench.watched().status == "ok" and 1000 <= bench.watched().lag_ms < 2000
+
+
+def test_any_batch_is_divided_whole_or_refused():
+    random = Random(1)
+    for _ in range(500):
+        batch = build_batch([Record(0, 0, None, bytes(random.choice((0, 70, 9000)))) for _ in range(4)])
+        batch[random.choice((26, *range(HEADER_BYTES, HEADER_BYTES + 20)))] = random.randrange(256)
+        try:
+            opened = OpenBatch(batch, bytes(batch[HEADER_BYTES:]))
+        except (IndexError, ValueError):
+            continue
+        assert b"".join(opened.take(offset, 1, 0)[0] for offset in opened.offsets) == batch[HEADER_BYTES:]

@@ -1,0 +1,50 @@
+"""Pages of runs, and the formats of version 0.2.0."""
+
+from random import Random
+
+import msgspec
+import pytest
+
+from broker.partition.runs import NEVER, Run, RunTable
+from broker.partition.shares import PREFIX, ShareLog, decode_share_command
+from wal.errors import DamageError
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_pages_agree_with_a_dictionary(seed, monkeypatch):
+    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    random, table, plain = Random(seed), RunTable(), {}
+    for step in range(1200):
+        first, cause = 10 * random.randrange(60), random.choice((0, 0, 0, 1, 2))
+        if random.random() < (0.05 if step // 200 % 2 else 0.8):
+            plain[first] = Run(first, first + random.randint(1, 10), random.randrange(26), 0 if cause else random.randrange(30), cause)
+            table.put(plain[first])
+        else:
+            assert table.pop(first) == plain.pop(first, None)
+        if step % 50 == 0:
+            table = RunTable.unpack(table.pack()).copy()
+        runs = [plain[first] for first in sorted(plain)]
+        dead, alive = [run for run in runs if run.cause], [run for run in runs if not run.cause]
+        assert (list(table), len(table), list(table.dead_runs()), table.first_offset) == (runs, len(runs), dead, min(plain, default=NEVER))
+        sums = [sum(run.stop - run.first for run in part) for part in (runs, dead, [run for run in alive if run.due_ms <= 9])]
+        assert [table.records, table.dead, table.due_records(9)] == sums
+        assert table.earliest() == min(alive, key=lambda run: run.due_ms) if alive else table.earliest_ms == NEVER
+
+
+def test_a_page_that_is_cut_short_is_damage():
+    table = RunTable()
+    table.put(Run(1, 2))
+    (page,) = table.pack()
+    for size in range(len(page)):
+        with pytest.raises(DamageError):
+            RunTable.unpack([page[:size]])
+
+
+def test_the_old_formats_are_read_and_kept_until_a_command_allows_pages():
+    log, encode = ShareLog(), msgspec.msgpack.encode
+    log.restore(encode([1, 1, {"g": [9, {5: [5, 7, 1, 99, 0], 2: [2, 3, 0, 0, 0]}]}]))
+    log.apply(decode_share_command(PREFIX + encode([2, False, [], {"g": [10, [[9, 10, 1, 0, 1]], [2]]}])))
+    assert msgspec.msgpack.decode(log.capture()) == [2, 1, {"g": [10, {5: [5, 7, 1, 99, 0], 9: [9, 10, 1, 0, 1]}, [0, 0, 0]]}]
+    log.apply(decode_share_command(PREFIX + encode([3, False, [], {}, True])))
+    log.restore(log.capture())
+    assert log.paged and list(log.groups["g"].runs) == [Run(5, 7, 1, 99), Run(9, 10, 1, 0, 1)]
