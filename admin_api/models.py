@@ -195,6 +195,18 @@ class GroupSummary(BaseModel):
     lag_ms: int
 
 
+class Jobs(BaseModel):
+    """Records of a share group. `dying` ones wait for the dead-letter topic. The last three count since the group began or was reset."""
+
+    due: int
+    delayed: int
+    locked: int
+    dying: int
+    dead: int
+    lost: int
+    unreadable_times: int
+
+
 class PartitionLag(BaseModel):
     topic: str
     partition: int
@@ -203,6 +215,7 @@ class PartitionLag(BaseModel):
     lag: int
     lag_ms: int | None
     status: str
+    jobs: Jobs | None = None
 
 
 class GroupLag(GroupSummary):

@@ -107,6 +107,7 @@ def main() -> None:
                 system.stop()
     for name, own, kafka in zip(("records/s", "MB of all brokers"), *results, strict=True):
         print(f"{name}: Chronik {own:,.0f}, Kafka {kafka:,.0f}, ratio {own / kafka:.2f}")
+    print("The target for the ratio of the rates is 1.5.")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`kraft-ctl group`: list, describe, reset, delete."""
+"""`kraft-ctl group`: list, describe, reset, resend, delete."""
 
 from __future__ import annotations
 
@@ -32,6 +32,10 @@ PARTITIONS = {
     "client": "CLIENT",
     "member": "MEMBER",
 }
+JOBS = {
+    name: name.replace("_", " ").upper() for name in ("topic", "partition", "due", "delayed", "locked", "dying", "dead", "lost", "unreadable_times")
+}
+QUEUE_REASONS = {"stalled": "has members and work, but finishes nothing", "stopped": "has work, but no members"}
 TASKS = {"client": "CLIENT", "endpoint": "ENDPOINT", "active": "ACTIVE TASKS", "standby": "STANDBY TASKS"}
 RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_offset": "NEW OFFSET", "change": "CHANGE"}
 
@@ -65,15 +69,21 @@ def describe(session: Session, name: Name) -> Answer:
     for one in row["partitions"]:
         found = known.get((one["topic"], one["partition"]), {})
         one |= {"lag_ms": found.get("lag_ms"), "status": found.get("status")}
+        if row["type"] == "share":
+            one["jobs"] = found.get("jobs")
     members = counted(len(row["members"]), "member")
     text = [f"Group {name}: {row['state']}, {members}, lag {row['lag']}"]
     if row["type"] != "classic":
         text.append(_type_line(row))
-    if row["status"] in REASONS:
-        text.append(f"Status: {row['status'].upper()}: it {REASONS[row['status']]}")
+    reasons = QUEUE_REASONS if row["type"] == "share" else REASONS
+    if row["status"] in reasons:
+        text.append(f"Status: {row['status'].upper()}: it {reasons[row['status']]}")
     if row["partitions"]:
         columns = {field: heading for field, heading in PARTITIONS.items() if watched is not None or field not in ("behind", "status")}
         text += ["", *table([{**one, "behind": duration(one["lag_ms"])} for one in row["partitions"]], columns)]
+    if row["type"] == "share" and row["partitions"]:
+        jobs = [one | one["jobs"] for one in row["partitions"] if one["jobs"]]
+        text += ["", *(table(jobs, JOBS) if jobs else ["The states of its jobs are unknown: they need the admin API, and take a few seconds."])]
     if row["type"] == "streams" and row["members"]:
         tasks = [{**one, "active": " ".join(one["active_tasks"]), "standby": " ".join(one["standby_tasks"])} for one in row["members"]]
         text += ["", *table(tasks, TASKS)]
@@ -165,6 +175,29 @@ def _new_offsets(client: Client, current: dict[Place, int | None], way: str, val
         return groups.new_offsets(client, current, way, number)
     except groups.NoOffsetError as error:
         raise usage(f"{error}; use --to-earliest or --to-latest") from error
+
+
+@command(app, "resend")
+def resend(
+    session: Session, name: Name, dry_run: Annotated[bool, typer.Option("--dry-run", help="Count the letters, and send nothing.")] = False
+) -> Answer:
+    """Send the dead letters of a share group back to their topics.
+
+    They become new records, for every reader of those topics. The group NAME.resent remembers which letters were sent.
+    """
+    from client import resending, topics
+
+    setting = "errors.deadletterqueue.topic.name"
+    with session.kafka() as client:
+        topic = next((row["value"] for row in topics.settings(client, "group", name) if row["name"] == setting), None)
+        if not topic:
+            raise CommandError(Exit.NOT_FOUND, f"group {name} has no dead-letter topic; check its name, and its setting {setting}")
+        done = resending.resend(client, name, topic, dry_run)
+    text = [f"{'dry run: would send' if dry_run else 'sent'} {counted(done.count, 'dead letter')} back from {topic}"]
+    if done.missing:
+        text.append(f"left out {counted(len(done.missing), 'letter')}: the record is deleted, or the group no longer reads its topic")
+    data = {"group": name, "topic": topic, "dry_run": dry_run, "sent": done.count, "missing": [one._asdict() for one in done.missing]}
+    return Answer(data, text, Exit.FAILED if done.missing else Exit.OK)
 
 
 @command(app, "delete")

@@ -257,7 +257,8 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
     console.open("groups/workers?live=1&open=0-0")
     console.sees("Kindshare", "rejected by client")
     console.act("Resend")
-    expect(console.row("jobs").first.get_by_role("cell").last).to_have_text(re.compile("[1-9]"))  # time behind
+    cells = console.row("jobs").first.get_by_role("cell")
+    expect(cells).to_have_text(["jobs", "0", "stopped", "1", re.compile("[1-9]"), "0", "0", "0", "1", "0", "0"])  # one is due, one is dead
     console.photograph("queue")
     console.page.get_by_role("link", name="Show the original").click()
     expect(console.page.locator("pre").first).to_have_text("resize")

@@ -2,21 +2,25 @@
 
 import time
 from contextlib import closing
+from random import Random
 
 import pytest
-from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient
+from typer.testing import CliRunner
 
-from client import groups
+from cli.ctl.app import app
+from client import groups, share_groups
 from client.client import Client, parse_servers
 
 EARLIEST = {"share.auto.offset.reset": "earliest"}
 
 
-def work(kafka, name, verdicts=None):
+def work(kafka, name, verdicts=None, more=None):
     """Read the topic with the group of the same name until nothing is left. Returns (value, delivery count, time) of each delivery."""
     seen = []
     settings = {"bootstrap.servers": kafka.bootstrap_servers, "group.id": name, "share.acknowledgement.mode": "explicit", "fetch.wait.max.ms": 50}
-    with closing(ShareConsumer(settings)) as consumer:
+    with closing(ShareConsumer(settings | (more or {}))) as consumer:
         consumer.subscribe([name])
 
         def emptied():
@@ -63,3 +67,47 @@ def test_isolation(kafka, level, expected):
         producer.flush(60)
         (producer.commit_transaction if value in "bd" else producer.abort_transaction)(60)
     assert b"".join(one[0] for one in work(kafka, "jobs")) == expected
+
+
+@pytest.mark.parametrize("copies", [True, False])
+def test_dead_letters_are_sent_back_once(kafka, copies):
+    def resend(*words):
+        done = CliRunner().invoke(app, ["group", "resend", *words, "--bootstrap-server", kafka.bootstrap_servers])
+        return done.exit_code, done.output.strip()
+
+    kafka.create_topic("dlq.all", 2, config={"errors.deadletterqueue.group.enable": True})
+    for name in ("jobs", "other"):
+        kafka.configure_group(name, EARLIEST | {"errors.deadletterqueue.topic.name": "dlq.all", "errors.deadletterqueue.copy.record.enable": copies})
+        kafka.produce(name, "bad", "good", "worse")
+        work(kafka, name, dict.fromkeys((b"bad", b"worse"), AcknowledgeType.REJECT))
+    assert resend("jobs", "--dry-run") == (0, "dry run: would send 2 dead letters back from dlq.all")
+    assert [resend("jobs") for _ in range(2)] == [(0, f"sent {count} dead letters back from dlq.all") for count in (2, 0)]
+    assert [one[:2] for one in work(kafka, "jobs")] == [(b"bad", 1), (b"worse", 1)] and kafka.lag("other") == 0
+    admin = AdminClient({"bootstrap.servers": kafka.bootstrap_servers})
+    for deleted in admin.delete_records([TopicPartition("other", 0, 1)]).values():
+        deleted.result(60)
+    code, text = resend("other")
+    assert (code, "left out 1 letter" in text, kafka.lag("other")) == ((0, False, 2) if copies else (1, True, 1))
+    assert "no dead-letter topic" in resend("nobody")[1]
+
+
+def test_a_large_response_is_acknowledged_in_any_mix(kafka):
+    kafka.configure_group("jobs", EARLIEST | {"share.partition.max.record.locks": 4000})
+    kafka.produce("jobs", *["good", "bad"] * 2000)
+    assert len(work(kafka, "jobs", {b"bad": AcknowledgeType.REJECT}, {"max.poll.records": 4000})) == 4000
+
+
+@pytest.mark.slow
+def test_a_large_dead_letter_travels_to_another_node(kafka_cluster):
+    kafka, large, value = kafka_cluster, {"max.message.bytes": 6_000_000}, Random(1).randbytes(5_000_000)
+    kafka.create_topic("jobs", 2, 1, large)
+    kafka.create_topic("dlq.jobs", 1, 1, large | {"errors.deadletterqueue.group.enable": True})
+    kafka.configure_group("jobs", EARLIEST | {"errors.deadletterqueue.topic.name": "dlq.jobs", "errors.deadletterqueue.copy.record.enable": True})
+    producer = Producer({"bootstrap.servers": kafka.bootstrap_servers, "message.max.bytes": 6_000_000})
+    for partition in range(2):
+        producer.produce("jobs", value, partition=partition)
+    assert not producer.flush(60)
+    with Client(parse_servers(kafka.bootstrap_servers), 60) as client:
+        share_groups.reset(client, "jobs", {("jobs", 0): 0, ("jobs", 1): 0})
+    work(kafka, "jobs", {value: AcknowledgeType.REJECT})
+    assert [letter.value == value for letter in kafka.records("dlq.jobs")] == [True, True]

@@ -69,9 +69,12 @@ def describe(visit: Reading, group: Name) -> Response:
 def _add_times(visit: Visit, group: str, rows: list[dict[str, Any]]) -> None:
     """The age of the oldest unread record of each partition. It is looked up where the coordinator does not know it."""
     watched = _watched(visit, group=group).get(group, {})
-    times_ms = {(one["topic"], one["partition"]): one["lag_ms"] or None for one in watched.get("partitions", ())}
+    known = {(one["topic"], one["partition"]): one for one in watched.get("partitions", ())}
     for row in rows:
-        row["lag_ms"] = 0 if row["lag"] == 0 else times_ms.get((row["topic"], row["partition"]))
+        one = known.get((row["topic"], row["partition"]), {})
+        row["lag_ms"] = 0 if row["lag"] == 0 else one.get("lag_ms") or None
+        if one.get("jobs"):  # the oldest record of a queue may be delayed on purpose
+            row |= {"jobs": one["jobs"], "lag_ms": one["lag_ms"], "status": one["status"]}
     unknown = [row for row in rows if row["lag"] and row["lag_ms"] is None and row["offset"] is not None][:LOOKUPS_MAX]
     ages_ms = visit.node.ask("ages", records=[(row["topic"], row["partition"], row["offset"]) for row in unknown])
     for row, age_ms in zip(unknown, ages_ms, strict=True):

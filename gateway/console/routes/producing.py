@@ -10,9 +10,9 @@ from pydantic import BaseModel
 
 from broker.records.reader import Record
 from client.client import Client
+from client.dead_letters import origin_of, unmarked
 from client.json_records import from_json
 from client.producer import Producer
-from gateway.console.dead_letters import origin_of, unmarked
 from gateway.console.display import PARTS, Display, Typed, schema_header
 from gateway.console.reading import read_one
 from gateway.console.visit import Changing, Int, Long, Name, answer

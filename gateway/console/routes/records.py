@@ -18,9 +18,9 @@ from broker.records.reader import Record
 from broker.security.acls import Operation, Resource
 from client.client import Client
 from client.consumer import READ_COMMITTED
+from client.dead_letters import origin_of, unmarked
 from client.json_records import to_json
 from client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
-from gateway.console.dead_letters import origin_of, unmarked
 from gateway.console.display import PARTS, Display, Part, plain
 from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges

@@ -13,7 +13,9 @@ import { Reset } from "./reset";
 import { TOPIC } from "./topics";
 
 type Member = { member: string; client: string; host: string; instance?: string; active_tasks?: string[]; standby_tasks?: string[] };
-type Partition = { topic: string; partition: number; client?: string } & Record<"offset" | "end_offset" | "lag" | "lag_ms", Long | null>;
+type Jobs = Record<"due" | "delayed" | "locked" | "dying" | "dead" | "lost" | "unreadable_times", Long>;
+type Progress = Record<"offset" | "end_offset" | "lag" | "lag_ms", Long | null>;
+type Partition = { topic: string; partition: number; client?: string; status?: string; jobs?: Jobs } & Progress;
 type Details = {
   group: string;
   state: string;
@@ -48,6 +50,20 @@ const PARTITIONS: Column<Partition>[] = [
   numbers("Time behind", (row) => row.lag_ms, millis),
 ];
 
+const JOBS: Column<Partition>[] = [
+  TOPIC,
+  { title: "Partition", value: (row) => row.partition },
+  { title: "Status", value: (row) => row.status },
+  numbers("Due", (row) => row.jobs?.due),
+  numbers("Oldest due", (row) => row.lag_ms, millis),
+  numbers("Delayed", (row) => row.jobs?.delayed),
+  numbers("Locked", (row) => row.jobs?.locked),
+  numbers("Dying", (row) => row.jobs?.dying),
+  numbers("Dead", (row) => row.jobs?.dead),
+  numbers("Lost", (row) => row.jobs?.lost),
+  numbers("Unreadable times", (row) => row.jobs?.unreadable_times),
+];
+
 export function Group({ group }: { group: string }) {
   const details = useApi<Details>("group", { group });
   return (
@@ -64,6 +80,11 @@ export function Group({ group }: { group: string }) {
                 "Time behind": millis(lag_ms),
               }}
             />
+            {type === "share" && (
+              <Card title="Jobs">
+                <Table rows={partitions} columns={JOBS} id={(row) => `${row.topic}-${row.partition}`} empty={<Empty title="No jobs yet" />} />
+              </Card>
+            )}
             <Card title="Partitions">
               <Table rows={partitions} columns={PARTITIONS} id={(row) => `${row.topic}-${row.partition}`} empty={<Empty title="No offsets yet" />} />
             </Card>

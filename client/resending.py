@@ -1,0 +1,77 @@
+"""Sends the dead letters of a share group back to where they came from.
+
+A consumer group stores how far that has come. After an interruption a letter can be sent twice, but none is left out.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from broker.errors import ErrorCode
+from broker.records.reader import Record
+from client import groups, share_groups
+from client.client import Client
+from client.consumer import Reader
+from client.dead_letters import Origin, origin_of, unmarked
+from client.errors import RefusedError
+from client.offsets import Place
+from client.producer import Producer
+
+PROGRESS_SUFFIX = ".resent"
+
+
+@dataclass
+class Resent:
+    """`missing`: letters without a copy whose record is deleted, and those from a partition that the group does not read."""
+
+    count: int = 0
+    missing: list[Origin] = field(default_factory=list)
+
+
+def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
+    """Send the letters that are in `topic` now and were not sent before."""
+    result, places = Resent(), share_groups.positions(client, group)
+    if not places:
+        raise RefusedError(f"dead letters of group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "it reads no topic; start one of its consumers first")
+    producers: dict[str, Producer] = {}
+    for number, end_offset, letters in _unsent(client, group, topic):
+        by_place: dict[Place, list[tuple[Origin, Record]]] = {}
+        for letter in letters:
+            if (origin := origin_of(letter)) is not None and origin.group == group:
+                by_place.setdefault((origin.topic, origin.partition), []).append((origin, letter))
+        for place, own in by_place.items():
+            jobs = _jobs(client, place, own) if place in places else {}
+            result.missing += [origin for origin, _ in own if origin.offset not in jobs]
+            result.count += len(jobs)
+            if jobs and not dry_run:
+                producer = producers[place[0]] = producers.get(place[0]) or Producer(client, place[0])
+                now_ms = round(1000 * time.time())
+                list(producer.write([unmarked(job)._replace(timestamp=now_ms) for job in jobs.values()], [place[1]] * len(jobs)))
+        if not dry_run:
+            groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
+    return result
+
+
+def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, list[Record]]]:
+    """Yield a partition, the offset after some of its records, and these records."""
+    numbers = [one.partition_index for one in client.topic(topic).partitions]
+    done = groups.committed(client, group + PROGRESS_SUFFIX, [(topic, number) for number in numbers])
+    reader = Reader(client, topic, numbers)
+    for number in numbers:  # one after the other, so that no fetch is on its way while the caller uses the connections
+        for found in reader.read({number: done.get((topic, number), 0)}, follow=False):
+            yield number, found[-1][1].offset + 1, [record for _, record in found]
+
+
+def _jobs(client: Client, place: Place, letters: Sequence[tuple[Origin, Record]]) -> dict[int, Record]:
+    """The records of the letters, by their offset. Where a letter has no copy, the record is read from its partition."""
+    jobs = {origin.offset: letter for origin, letter in letters if letter.key is not None or letter.value is not None}
+    wanted = {origin.offset for origin, _ in letters} - jobs.keys()
+    if wanted:
+        reader, reached = Reader(client, place[0], [place[1]]), -1
+        for offset in sorted(wanted):
+            if offset > reached and (found := next(reader.read({place[1]: offset}, follow=False), None)):
+                jobs |= {record.offset: record for _, record in found if record.offset in wanted}
+                reached = found[-1][1].offset
+    return jobs
