@@ -102,7 +102,6 @@ class Ledger:
         if run.stop > self.end_offset:  # `trim` may have passed them
             self._place(run if run.first >= self.end_offset else run.part(self.end_offset, run.stop))
             self.end_offset = run.stop
-            self.moves += bool(run.due_ms)
 
     def next_ready(self) -> Run | None:
         return self.runs[self._ready[0]] if self._ready else None
