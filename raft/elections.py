@@ -238,6 +238,17 @@ class Elections:
         """Whether a leader may still have a lease that the former process of this node has confirmed."""
         return self._context.clock.now_ms() < group.votes_from_ms or self._is_bound(group)
 
+    def goes_first(self, group: RaftGroup, request: Message) -> bool:
+        """Whether to ignore a pre-vote request that has crossed our own. The newer log goes first, then the higher replica id.
+
+        Under overload, round trips are longer than the random part of a timeout. Both would win their pre-votes and split the votes, again and again.
+        """
+        core, rival = group.core, request.sender
+        if core.role != Role.PRE_CANDIDATE or request.term != core.term + 1 or rival in core.votes or not self._context.slack_ms():
+            return False
+        ahead = (group.log.last_term, group.log.last_index, core.replica) > (request.log_term, request.index, rival)
+        return ahead and rival in self._responding_voters(group)
+
     def _is_bound(self, group: RaftGroup) -> bool:
         return self._context.promises.is_bound(self._context.clock.now_ms()) and len(group.core.membership.members) > 1
 

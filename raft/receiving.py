@@ -138,6 +138,8 @@ class Receiving:
                 core.step(message, elections.leader_alive(group))
         elif kind in (PRE_VOTE, VOTE) and not message.transfer and elections.withholds_vote(group):
             return  # the candidate asks again
+        elif kind == PRE_VOTE and elections.goes_first(group, message):
+            return
         else:
             if message.term < core.term:
                 log_messages.old_term(group, message)

@@ -123,9 +123,20 @@ def test_slow_nodes_replace_a_lost_leader(scene, fault):
     scene.sleep(20)
     leader, _ = scene.leaders()[scene.group]
     leader.crash() if fault == "killed" else scene.isolate(leader)
-    scene.wait_replaced(leader)
+    assert scene.wait_replaced(leader) <= 60
     scene.write("t")
     scene.heal()
+
+
+@pytest.mark.parametrize("scene", [2, 3, 8], indirect=True)
+def test_slow_nodes_do_not_split_their_votes(scene):
+    scene.starve()
+    scene.sleep(20)
+    leader, group = scene.leaders()[scene.group]
+    term = group.term
+    scene.isolate(leader)
+    assert scene.wait_replaced(leader) <= 40
+    assert max(node.groups[scene.group].term for node in scene.nodes) == term + 1
 
 
 @pytest.mark.parametrize("restarts", [0, 1, 2])
