@@ -1,14 +1,16 @@
 """OffsetCommit (key 8), versions 2-10: commit the offsets of a consumer group.
 
 v2-4 retention time · v6 leader epoch · v7 static members · v8 flexible · v9 GROUP_ID_NOT_FOUND (KIP-848) · v10 topic ids. The response is sent when
-the offsets are committed to the log.
+the offsets are committed to the log. While a coordinator starts or hands over, the request waits for the outcome.
 """
 
 from __future__ import annotations
 
+from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.errors import ErrorCode, KafkaError
+from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
 from broker.protocol._generated.offset_commit import (
     OffsetCommitRequest,
@@ -20,19 +22,59 @@ from broker.security.acls import Operation, Resource
 from broker.serving.api import PARTITIONS, Api, Split
 from broker.serving.groups import coordinator, name_and_id
 from broker.serving.permissions import Need, Rule, each_topic
-from broker.serving.routes import Reply, replying
+from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import Services
 
 FIRST_VERSION_TOPIC_ID = 10
 LAST_VERSION_RETENTION = 4
 INT64_MAX = 2**63 - 1
+MOVE_WAIT_MS = 5_000
+"""librdkafka tries a commit three times within 0.3 s, and then reports the error to the application."""
+REST_MS = 10_000
+"""After a wait in vain, nobody waits for that coordinator for so long. A request that waits delays the later ones of its connection."""
+_POLL_MS = 20
 
 _CODES = {ErrorCode.MESSAGE_TOO_LARGE: ErrorCode.INVALID_COMMIT_OFFSET_SIZE}
 
 
-def handle(services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
+class _Commits:
+    """Passes commits to their coordinators, and holds them while one moves."""
+
+    def __init__(self) -> None:
+        self._rest_until_ms: dict[int | None, int] = {}  # by the coordinator's partition
+
+    def handle(self, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> Waiting:
+        machine = _ready_coordinator(services, body.group_id)
+        if machine is None:
+            request.exclusive = True  # a later commit must not overtake this one
+            return self._wait(services, request, body, reply)
+        _commit(machine, services, request, body, reply)
+        return None
+
+    async def _wait(self, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
+        clock, partition = services.broker.clock, services.broker.coordination.groups.partition_of(body.group_id)
+        end_ms = clock.now_ms() + MOVE_WAIT_MS
+        while (machine := _ready_coordinator(services, body.group_id)) is None:
+            if clock.now_ms() >= end_ms:
+                self._rest_until_ms[partition] = clock.now_ms() + REST_MS
+            if clock.now_ms() < self._rest_until_ms.get(partition, 0):
+                raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+            await sleep(clock, _POLL_MS)
+        _commit(machine, services, request, body, reply)
+
+
+def _ready_coordinator(services: Services, group_id: str) -> GroupsMachine | None:
+    """None while this node leads the group's partition but may not respond. Otherwise like `coordinator`."""
+    try:
+        return coordinator(services, group_id, may_be_empty=True)
+    except KafkaError as error:
+        if error.code is not ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+            raise
+        return None
+
+
+def _commit(machine: GroupsMachine, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
     version = request.api_version
-    machine = coordinator(services, body.group_id, may_be_empty=True)
     by_id = version >= FIRST_VERSION_TOPIC_ID
     expires_ms = -1
     if 2 <= version <= LAST_VERSION_RETENTION and body.retention_time_ms >= 0:
@@ -91,7 +133,7 @@ API = Api(
     OffsetCommitResponse,
     versions=(2, 10),
     rights=Rule([Need(Operation.READ, Resource.GROUP, "group_id")], each=each_topic(Operation.READ)),
-    handler=replying(handle),
+    handler=lambda services, api: replying(_Commits().handle)(services, api),
     on_error=on_error,
     steady=True,
     pipelined=True,

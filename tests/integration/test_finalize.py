@@ -44,7 +44,6 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
     with cluster:
         assert "no node of version 0.3.0" in refusal()
         with Load(cluster) as load:
-            load.repeats_commits = True  # on a busy machine, a coordinator takes longer to move than librdkafka retries
             roll(current, third)
             assert "node 1 runs an older version, node 2 runs an older version" in refusal()
             assert third.post("/admin/upgrade/finalize")[1]["error"] == "not_upgraded"

@@ -27,7 +27,6 @@ def limping(observer):
 
 
 def limp(cluster, load, node, fault):
-    load.repeats_commits = True  # on a busy machine, the move of a coordinator outlasts the three attempts of the client
     wait_until(f"node {node.node} to lead", lambda: leaderships(node))
     node.faults(**fault)
     wait_until(f"node {node.node} to lead nothing", lambda: not leaderships(node))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from broker.errors import ErrorCode
+from broker.handlers.offset_commit import MOVE_WAIT_MS
 from broker.memory import MemoryBudget
 from broker.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
@@ -20,7 +23,7 @@ from broker.protocol._generated.offset_fetch import (
     OffsetFetchRequestTopic,
     OffsetFetchResponse,
 )
-from tests.unit.handlers.fakes import Client
+from tests.unit.handlers.fakes import Client, decode_answer
 from tests.unit.handlers.group_world import GroupWorld, commit
 
 
@@ -55,9 +58,45 @@ async def test_offsets_can_be_committed_under_the_empty_group_id(client: Client)
     assert client.call(HeartbeatRequest(group_id="", member_id="m"), HeartbeatResponse, 4).error_code == ErrorCode.INVALID_GROUP_ID
 
 
-def test_clients_retry_while_the_coordinator_loads(groups: GroupWorld, client: Client) -> None:
+def send_commit(client, offset):
+    topic = OffsetCommitRequestTopic(name="events", partitions=[OffsetCommitRequestPartition(partition_index=0, committed_offset=offset)])
+    request = OffsetCommitRequest(group_id="g", generation_id_or_member_epoch=-1, topics=[topic])
+    return client.send(request.api_key, 8, request.encode(8))
+
+
+async def errors_within(groups, client, ms):
+    answers = []
+    for _ in range(ms // 10):
+        await asyncio.sleep(0)
+        groups.clock.advance(10)
+        answers += client.answers()
+    return [decode_answer(one, int.from_bytes(one[:4], "big"), OffsetCommitResponse, 8).topics[0].partitions[0].error_code for one in answers]
+
+
+async def test_commits_wait_for_a_new_coordinator_and_keep_their_order(groups: GroupWorld, client: Client) -> None:
     groups.log.serves = False
-    assert commit(client) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    send_commit(client, 1)
+    assert await errors_within(groups, client, 1000) == []
+    groups.log.serves = True
+    send_commit(client, 2)
+    assert await errors_within(groups, client, 200) == [0, 0]
+    fetch = OffsetFetchRequest(group_id="g", topics=[OffsetFetchRequestTopic(name="events", partition_indexes=[0])])
+    assert client.call(fetch, OffsetFetchResponse, 7).topics[0].partitions[0].committed_offset == 2
+
+
+async def test_a_commit_waits_for_the_end_of_a_hand_over(groups: GroupWorld, client: Client) -> None:
+    groups.log.serves = False
+    send_commit(client, 1)
+    assert await errors_within(groups, client, 1000) == []
+    groups.log.leads = False
+    assert await errors_within(groups, client, 200) == [ErrorCode.NOT_COORDINATOR]
+
+
+async def test_the_waits_of_a_connection_do_not_add_up(groups: GroupWorld, client: Client) -> None:
+    groups.log.serves = False
+    for offset in range(3):
+        send_commit(client, offset)
+    assert await errors_within(groups, client, MOVE_WAIT_MS + 500) == [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 3
 
 
 def test_another_broker_coordinates_the_group(groups: GroupWorld, client: Client) -> None:
