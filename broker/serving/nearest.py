@@ -11,6 +11,9 @@ from broker.protocol.fetch import FetchPartition
 from broker.serving.services import Services
 from broker.settings.broker import REPLICA_SELECTOR
 
+LIBRDKAFKA = frozenset(("librdkafka", "confluent-kafka-python", "confluent-kafka-go", "confluent-kafka-dotnet"))
+"""Clients whose version is that of their librdkafka."""
+
 
 class NearestReads:
     """Reads the partitions of one Fetch request. `near`: the brokers in the client's rack."""
@@ -44,6 +47,11 @@ class NearestReads:
         return leader if self._node_id in self._near and leader != self._node_id and epoch == asked.current_leader_epoch else -1
 
 
+def _leaves_dead_followers(name: str, version: str) -> bool:
+    """Before 2.1, librdkafka stays with a follower that has stopped, even if Metadata no longer lists it."""
+    return name not in LIBRDKAFKA or not version.removeprefix("v").startswith(("1.", "2.0."))
+
+
 def nearest_reads(services: Services, request: Request, rack: str) -> NearestReads | None:
     """None if the client's rack makes no difference.
 
@@ -52,6 +60,6 @@ def nearest_reads(services: Services, request: Request, rack: str) -> NearestRea
     broker = services.broker
     near = {one.node_id for one in services.brokers(request).values() if one.rack == rack and one.feature_level >= FOLLOWER_READS}
     near &= broker.administration.alive()  # A follower that has just stopped still counts as current for an election timeout.
-    if broker.node_id in near or (near and broker.settings.get(REPLICA_SELECTOR)):
+    if broker.node_id in near or (near and broker.settings.get(REPLICA_SELECTOR) and _leaves_dead_followers(*request.connection.software)):
         return NearestReads(services, near)
     return None

@@ -7,6 +7,7 @@ import pytest
 from broker.errors import ErrorCode
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import ReadResult
+from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 
 AS_FOLLOWER = 77
@@ -23,9 +24,9 @@ def racks(world):
     partition.read_replica = lambda *call: call[-1](ReadResult(ErrorCode.NONE, high_watermark=AS_FOLLOWER))
 
 
-def fetch(world, rack, version=12, **more):
+def fetch(world, rack, version=12, client=None, **more):
     topics = [FetchTopic(topic="events", partitions=[FetchPartition(partition_max_bytes=100)])]
-    response = world.client().call(FetchRequest(topics=topics, rack_id=rack, min_bytes=1, **more), FetchResponse, version)
+    response = (client or world.client()).call(FetchRequest(topics=topics, rack_id=rack, min_bytes=1, **more), FetchResponse, version)
     return response.responses[0].partitions[0]
 
 
@@ -46,6 +47,16 @@ def test_the_leader_keeps_the_client(world, reason):
         broker.image.brokers[2] = replace(broker.image.brokers[2], feature_level=6)
     found = fetch(world, "c" if reason == "other rack" else "b")
     assert (found.error_code, found.preferred_read_replica) == (0, -1)
+
+
+@pytest.mark.parametrize(
+    ("name", "version", "replica"),
+    [("librdkafka", "2.0.2", -1), ("confluent-kafka-python", "1.9.2-rdkafka-1.9.2", -1), ("librdkafka", "2.1.0", 2), ("kgo", "1.18.0", 2)],
+)
+def test_a_client_that_would_stay_with_a_dead_follower_is_not_sent_there(world, name, version, replica):
+    client = world.client()
+    client.call(ApiVersionsRequest(client_software_name=name, client_software_version=version), ApiVersionsResponse, 3)
+    assert fetch(world, "b", client=client).preferred_read_replica == replica
 
 
 def test_a_follower_serves_its_rack_while_it_is_in_sync(world):
