@@ -15,6 +15,8 @@ from tests.wire import Wire
 
 NOT_READ = re.compile("profile|flamegraph|trace|live$|{")
 """Routes that take seconds, are no JSON, or need an argument."""
+ONLY_WITH_PROBLEMS = re.compile(r"( sent|^output of ).*\.(problems|reasons)\b|chronik_(problems|troubles) label")
+"""Names that a healthy node does not show. The fields are recorded from their schema instead."""
 KAFKA_COMMANDS = (
     "topic list",
     "topic describe orders",

@@ -35,7 +35,7 @@ def record(name, sources, folder):
         found = names.declared(sources) | names.served(cluster) | (set() if is_first else names.printed(sources, cluster))
         cluster.nodes[1].terminate()
     found |= set() if is_first else names.supervised(sources, folder)
-    (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found)))
+    (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
         for path in (folder / "content", *folder.glob("node-*/data")):
             archive.add(path, path.relative_to(folder))
