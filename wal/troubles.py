@@ -28,6 +28,10 @@ class Trouble:
     expires_ms: int = 60_000
     unhealthy: bool = False
 
+    def logged(self, reason: str, subject: str = "") -> dict[str, object]:
+        """The `extra` of an error in the log, which then counts as a report. For rare events in parts that have no `Troubles`."""
+        return {"trouble": (self, reason, subject)}
+
 
 @dataclass(slots=True)
 class _Case:

@@ -21,6 +21,7 @@ from wal.api import CheckJob
 from wal.entry import Entry, GroupId
 from wal.errors import DamageError
 from wal.filesystem import FileSystem, read_file, write_durably
+from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_cluster")
 
@@ -31,6 +32,7 @@ ERROR_PAUSE_MS = 60_000
 TRIES = 60
 """A segment that cannot be read for another reason than damage is skipped after this many tries."""
 SAVE_INTERVAL_MS = 60_000
+UNCHECKED = Trouble("segment_unchecked", "check the disk; the log of that node has the file and the reason", expires_ms=3_600_000)
 
 
 class Limits(NamedTuple):
@@ -264,7 +266,7 @@ class Scrubbing:
         """Begin again with the segment: it was released or replaced meanwhile, or the disk cannot read it now."""
         self._tries += 1
         if self._tries >= TRIES:
-            log.warning("%s was not checked for damage: %s", job.path, error)
+            log.error("%s was not checked for damage: %s", job.path, error, extra=UNCHECKED.logged("an old segment cannot be read"))
             self._advance(job)
         job.close()
         self._later(RETRY_MS, self._next)

@@ -32,8 +32,11 @@ from raft.group import RaftGroup
 from raft.wire import LeaderNews
 from wal.api import GroupLog, WalStore
 from wal.entry import META_GROUP, GroupId
+from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_cluster")
+
+UNKNOWN = Trouble("replica_unknown", "check whether an old copy of the data directory was restored", expires_ms=3_600_000)
 
 CREATED_PER_TURN = 20
 """New replicas in one turn of the event loop, which take some milliseconds."""
@@ -194,6 +197,7 @@ class Replicas:
                 "%s: replica closed, because it is not in the cluster's metadata; its files are kept. "
                 "Check whether an old copy of the data directory was restored.",
                 group.name,
+                extra=UNKNOWN.logged(f"{group.name} is not served, because the metadata does not know this replica", group.name),
             )
 
     def _is_ours(self, group_id: GroupId, image: MetadataImage) -> bool:

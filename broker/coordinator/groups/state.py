@@ -31,8 +31,11 @@ from broker.coordinator.runtime.machine import Applied, Write
 from broker.coordinator.runtime.reader import RecordFormatError
 from broker.memory import text_bytes
 from wal.errors import DamageError
+from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_cluster")
+
+SKIPPED = Trouble("group_record_skipped", "check the offsets of the groups; the log of that node names the record", expires_ms=3_600_000)
 
 STATE_VERSION = 2
 _CLASSIC_STATE_VERSION = 1
@@ -188,7 +191,8 @@ class GroupsState:
             elif is_managed_key(record.key):
                 self._replay_managed(record.key, record)
         except RecordFormatError as error:
-            log.error("__consumer_offsets: skipping the record at offset %d: %s", record.offset, error)
+            trouble = SKIPPED.logged("a malformed record of __consumer_offsets was skipped")
+            log.error("__consumer_offsets: skipping the record at offset %d: %s", record.offset, error, extra=trouble)
 
     @property
     def memory_bytes(self) -> int:

@@ -19,5 +19,8 @@ class ErrorWatch(logging.Handler):
         self._troubles = troubles
 
     def emit(self, record: logging.LogRecord) -> None:
+        if (trouble := getattr(record, "trouble", None)) is not None:  # see `Trouble.logged`
+            self._troubles.report(*trouble)
+            return
         place = "/".join(PurePath(record.pathname).parts[-2:])
         self._troubles.report(REPEATED, f"some work keeps failing: {record.name} logs errors again and again ({place})", f"{place}:{record.lineno}")

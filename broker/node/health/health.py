@@ -18,6 +18,7 @@ from broker.node.health.problems import (
     DEGRADED,
     UNHEALTHY,
     Problem,
+    coordinator_problems,
     foreign_problems,
     partition_problems,
     quorum_problem,
@@ -185,6 +186,8 @@ class Health:
             damaged = [*progress.member.scrubbing.waiting.values()][:QUARANTINED_SHOWN_MAX]
             found += [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {one.error}", action, node) for one in damaged]
             found += state_problems(progress.member.memory_parts(), node)
+            groups, transactions = progress.member.coordination.groups, progress.member.transactions.service.coordinators
+            found += coordinator_problems(groups.leading(), transactions.leading(), node)
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems

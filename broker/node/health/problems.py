@@ -9,7 +9,9 @@ from datetime import UTC, datetime
 import msgspec
 
 from broker.config import WORKER_STRIDE
+from broker.coordinator.groups import machine as groups
 from broker.coordinator.runtime.coordinators import NEW_NAMES_SHARE
+from broker.coordinator.transactions import machine as transactions
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from wal.troubles import Troubles
@@ -18,6 +20,8 @@ MIB = 1 << 20
 DEGRADED, UNHEALTHY = "degraded", "unhealthy"
 DISK_NEARLY_FULL_BYTES_MAX = 5 << 30
 NAMES_MAX = 5
+FULL_SHARE = 0.99
+"""A coordinator refuses what does not fit, so its state stays a little below its limit."""
 REPAIR = "start it; if its disk is lost, follow docs/operations/disk-lost.md"
 _STATES = {
     "state machine of groups": (NEW_NAMES_SHARE, "groups"),
@@ -146,6 +150,19 @@ def state_problems(parts: Mapping[str, tuple[int, int]], node: int) -> list[Prob
         if what and used >= int(limit * share):
             text = f"new {what} are refused: the existing ones take {used // MIB} of {limit // MIB} MiB"
             found.append(Problem("state_full", DEGRADED, text, f"use fewer {what}, or add memory or nodes (docs/reference/limits.md)", node))
+    return found
+
+
+def coordinator_problems(of_groups: list[groups.GroupsMachine], of_ids: list[transactions.TransactionMachine], node: int) -> list[Problem]:
+    """Each partition of the coordinators' topics has a limit, too. The lists are those that this node leads."""
+    found = []
+    for what, sizes, limit in (
+        ("groups", [one.state.size_bytes for one in of_groups], groups.STATE_BYTES_MAX),
+        ("transactional ids", [one.size_bytes for one in of_ids], transactions.STATE_BYTES_MAX),
+    ):
+        if max(sizes, default=0) >= limit * FULL_SHARE:
+            text = f"some new {what} are refused: a coordinator has filled its {limit // MIB} MiB"
+            found.append(Problem("state_full", DEGRADED, text, f"use fewer {what} (docs/reference/limits.md)", node))
     return found
 
 

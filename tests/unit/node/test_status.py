@@ -143,6 +143,8 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
         "consumer_lag": watch,
         "shares": SimpleNamespace(sessions=(), context=SimpleNamespace(counts=Counter()), table=SimpleNamespace(queues=lambda: [queue])),
     }
+    idle = SimpleNamespace(leading=list)
+    parts |= {"coordination": SimpleNamespace(groups=idle), "transactions": SimpleNamespace(service=SimpleNamespace(coordinators=idle))}
     node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, memory_parts=lambda: {"log cache": (3, 8)}, **parts)
     view = view_of(node)
     node.health.neighbours.absent = {3: Absence(1_799_999_990_000, "port 9093 is closed (ConnectionRefused)")}

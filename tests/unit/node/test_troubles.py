@@ -6,9 +6,12 @@ import random
 import pytest
 
 from admin_api.metrics import MetricsText
+from broker.coordinator.groups.state import SKIPPED, GroupsState
+from broker.coordinator.runtime.machine import Applied
+from broker.coordinator.transactions.machine import STATE_BYTES_MAX, TransactionMachine
 from broker.io import audit
 from broker.node.health.error_watch import REPEATED, ErrorWatch
-from broker.node.health.problems import NAMES_MAX, state_problems
+from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_problems
 from tests.unit.node import test_status
 from wal.troubles import SUBJECTS_MAX, UNTIL_CLEARED, Trouble, Troubles
 
@@ -57,6 +60,20 @@ def test_errors_count_when_they_repeat_and_their_text_stays_in_the_log():
         troubles.tick(now_ms)
         shown.append(len(troubles.shown().get(REPEATED, ())))
     assert shown == [0, 1] and "hush" not in str(troubles.shown())
+
+
+def test_a_skipped_record_of_a_group_shows_at_once(monkeypatch):
+    troubles = Troubles()
+    monkeypatch.setattr(logging.getLogger("chronik_cluster"), "handlers", [ErrorWatch(troubles)])
+    GroupsState().replay(Applied(0, 0, b"\x00\x01\x00", b"", (), -1, -1))
+    assert list(troubles.shown()) == [SKIPPED]
+
+
+def test_one_full_coordinator_is_a_problem():
+    machines = [TransactionMachine(), TransactionMachine()]
+    assert coordinator_problems([], machines, 1) == []
+    machines[1].size_bytes = STATE_BYTES_MAX
+    assert [one.code for one in coordinator_problems([], machines, 1)] == ["state_full"]
 
 
 def test_full_state_is_a_problem_and_a_full_cache_is_none():
