@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 from broker.records.reader import Record
+from client import exact_json
 from client.values.text import quoted
 
 TIME_MS_MAX = (1 << 63) - 1
@@ -33,8 +33,8 @@ def from_json(row: Any, now_ms: int, needs_value: bool = False) -> Record:
 
 
 def _time_ms(value: Any) -> int:
-    with suppress(ValueError, TypeError, OverflowError):
-        if not isinstance(value, bool) and -1 <= int(value) <= TIME_MS_MAX:
+    with suppress(ValueError, TypeError, ArithmeticError):
+        if not isinstance(value, bool) and -1 <= (int(value) if isinstance(value, str) else value) <= TIME_MS_MAX:
             return int(value)
     raise ValueError(f"{quoted(str(value))} is not a time in milliseconds since 1970")
 
@@ -58,7 +58,7 @@ def _bytes(row: Mapping[str, Any], name: str) -> bytes | None:
     value = row.get(name)
     if value is None or isinstance(value, str):
         return None if value is None else value.encode()
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    return exact_json.encode(value)
 
 
 def _named(name: str, data: bytes | None) -> dict[str, str | None]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -180,6 +179,7 @@ def _print(
 ) -> None:
     """Print records as they arrive: JSON as one line for each, YAML as items of one list."""
     from cli.ctl.records import to_line
+    from client.exact_json import dumps
     from client.json_records import to_json
 
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()
@@ -190,7 +190,7 @@ def _print(
                 data = to_line(number, decoder.as_text(number, record) if decoder else record, fields)
             else:
                 row: Any = (decoder.as_json if decoder else to_json)(number, record) | {"partition_count": partitions}
-                data = (json.dumps(row, ensure_ascii=False) if output_format == "json" else "\n".join(yaml_lines([row]))).encode() + b"\n"
+                data = (dumps(row) if output_format == "json" else "\n".join(yaml_lines([row]))).encode() + b"\n"
             out.write(data.decode(errors="backslashreplace").translate(escapes_of(output_format)).encode() if terminal else data)
         out.flush()
         if count is not None:

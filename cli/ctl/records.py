@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from broker.records.reader import Record
 from cli.ctl.exits import usage
 from cli.ctl.times import show_time
+from client import exact_json
 from client.json_records import KNOWN_FIELDS, VALUE_FIELDS, from_json
 from client.values.text import quoted
 
@@ -81,7 +82,7 @@ class LineParser:
             raise usage(f"line {self._line}{self._of}: {error}") from None
 
     def _parse_json(self, line: bytes) -> Line:
-        row = _from_kcat(json.loads(line))
+        row = _from_kcat(exact_json.loads(line, allow_nan=True))
         found = from_json(row, self.now_ms, needs_value=True)
         if not self._warned and (unknown := row.keys() - KNOWN_FIELDS - (SCHEMA_FIELDS if self.encode else set())):
             self._warned = True
@@ -108,7 +109,7 @@ def _count(row: Mapping[str, Any], name: str) -> int | None:
     value = row.get(name)
     if value in (None, -1):
         return None
-    digits = str(value).removesuffix(".0")
+    digits = str(float(value) if isinstance(value, exact_json.Number) else value).removesuffix(".0")
     if not digits.isdecimal():
         raise ValueError(f'because "{name}" is not a whole number from 0 on')
     return int(digits)

@@ -6,11 +6,10 @@ import re
 import sys
 from typing import Any
 
-import msgspec
-
 from broker.records.reader import Record
 from cli.ctl.registry import Registry
 from cli.terminal import shown
+from client import exact_json
 from client.json_records import to_json
 from gateway.registry.codec import Codec, Decoded
 from gateway.registry.errors import DataError
@@ -40,12 +39,12 @@ class Encoder:
         for part, schema_id in self._ids.items():
             if (data := getattr(record, part)) is not None:
                 try:
-                    value = msgspec.json.decode(data) if row.get(part) is None else row[part]
+                    value = exact_json.loads(data) if row.get(part) is None else row[part]
                     encoded[part] = self._codec.encode(value, schema_id, self._messages[part] or row.get(f"{part}_message"))
-                except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-                    raise DataError(f"the {part} is not JSON ({error}); write one value on each line, and a text in double quotes") from None
                 except DataError as error:
                     raise DataError(f"the {part} does not match schema {schema_id}: {error}") from None
+                except (ValueError, RecursionError) as error:
+                    raise DataError(f"the {part} is not JSON ({error}); write one value on each line, and a text in double quotes") from None
         outdated = {f"__{part}_schema_id" for part in encoded}
         return record._replace(**encoded, headers=tuple(one for one in record.headers if one[0] not in outdated))
 
@@ -58,7 +57,7 @@ class Decoder:
         self._warnings = 0
 
     def as_text(self, partition: int, record: Record) -> Record:
-        texts: dict[str, Any] = {part: msgspec.json.encode(one.value) for part, one in self._decode(partition, record).items()}
+        texts: dict[str, Any] = {part: exact_json.encode(one.value) for part, one in self._decode(partition, record).items()}
         return record._replace(**texts)
 
     def as_json(self, partition: int, record: Record) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64decode, b64encode
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from pydantic import BaseModel
 
 from broker.records.reader import Record
+from client import exact_json
 from gateway.console.visit import Int, Visit
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
@@ -51,7 +51,7 @@ def _shown(kind: str, text: str, size_bytes: int, characters_max: int) -> dict[s
 
 
 def _json(value: Any) -> bytes:
-    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
+    return exact_json.dumps(value).encode(errors="backslashreplace")
 
 
 class Display:
@@ -116,6 +116,8 @@ class Display:
                     return b64decode("".join(typed.text.split()), validate=True)
             if not self._visit.terms.registry:
                 raise ValueError("the schema registry is off")
-            return self._codec.encode(json.loads(typed.text), typed.schema_id or self._codec.id_of(f"{topic}-{part}"), typed.message)
+            return self._codec.encode(
+                exact_json.loads(typed.text, allow_nan=True), typed.schema_id or self._codec.id_of(f"{topic}-{part}"), typed.message
+            )
         except (ValueError, RecursionError) as error:
             raise ValueError(f"the {part} does not fit its format: {error}") from None

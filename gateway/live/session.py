@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any
 
 from broker.records.reader import RecordError
+from client import exact_json
 from client.client import Client
 from client.connection import UnsupportedApiError
 from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
@@ -81,13 +82,13 @@ class Session:
         if self._closed:
             raise ClosedError
         try:
-            await self._send_event({"type": "websocket.send", "text": json.dumps(message, separators=(",", ":"))})
+            await self._send_event({"type": "websocket.send", "text": json.dumps(message, separators=(",", ":"), default=float)})
         except OSError as error:
             raise ClosedError from error
 
     async def _answer(self, text: str | bytes) -> Message | None:
         try:
-            request = json.loads(text)
+            request = exact_json.loads(text, allow_nan=True)
         except (ValueError, RecursionError) as error:
             return error_message(f"the message is not JSON: {error}", None)
         try:
@@ -202,6 +203,6 @@ def _start(start: object) -> str | int | Mapping[Place, int]:
     for name, offset in start.items():
         topic, _, number = name.rpartition("-")
         if not topic or not number.isdecimal() or type(offset) is not int or not 0 <= offset <= OFFSET_MAX:
-            raise RequestError(f'"{name}": {json.dumps(offset)} is not a position as in "orders-0": 17')
+            raise RequestError(f'"{name}": {exact_json.dumps(offset)} is not a position as in "orders-0": 17')
         found[topic, int(number)] = offset
     return found

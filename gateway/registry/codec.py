@@ -29,7 +29,7 @@ class Source(Protocol):
 
 
 class Decoded(NamedTuple):
-    """`value`: JSON types, with integers of 64 bits. `message`: the type, for Protobuf."""
+    """`value`: JSON types as in `exact_json`. `message`: the type, for Protobuf."""
 
     value: Any
     schema: Schema

@@ -78,7 +78,8 @@ class Candidate:
 
     def problems(self, against: Sequence[Schema] | None = None) -> list[str]:
         """Why the schema is incompatible with these versions, by default with those that the subject's level names."""
-        self._run(self._parsed.check_new)
+        if self._config.get("validateNewSchemas", True):
+            self._run(self._parsed.check_new)
         level = str(self._config["compatibilityLevel"])
         if level == "NONE":
             return []

@@ -42,13 +42,25 @@ class Session:
         return Candidate(state, self.parser, schema, normalize, self._run_once)
 
     def check(self, operation: Operation, subject: str | None) -> None:
+        if not self.may(operation, subject):
+            raise self._refusal(f"{operation.name} on " + ("the cluster" if subject is None else f"the topic {_topic_of(subject)}"))
+
+    def may(self, operation: Operation, subject: str | None) -> bool:
         """None: the whole registry, which follows the cluster."""
         if subject is None:
-            allowed, resource = self._node.may(self._caller, operation, Resource.CLUSTER), "the cluster"
-        else:
-            allowed, resource = self._node.may(self._caller, operation, Resource.TOPIC, _topic_of(subject)), f"the topic {_topic_of(subject)}"
-        if not allowed and not self._may_all(operation):
-            raise self._refusal(f"{operation.name} on {resource}")
+            return self._node.may(self._caller, operation, Resource.CLUSTER) or self._may_all(operation)
+        return self._node.may(self._caller, operation, Resource.TOPIC, _topic_of(subject)) or self._may_all(operation)
+
+    def _is_part_of_visible(self, subject: str, version: int) -> bool:
+        """Whether a schema that the user may see refers to this version, also indirectly. Its records cannot be read without it."""
+        users: dict[tuple[str, int], Schema] = {}
+        with self.store.reading() as state:
+            waiting = [one for one in state.all([subject], deleted=True) if one.version == version]
+            while waiting:
+                more = {(one.subject, one.version): one for one in state.referring_to(waiting.pop()) if (one.subject, one.version) not in users}
+                users |= more
+                waiting += more.values()
+        return bool(self.visible(list(users.values())))
 
     def _refusal(self, right: str) -> RegistryError:
         reason = f"User {self._caller.user} needs the right {right}"
@@ -101,13 +113,14 @@ class Session:
             found = search(state)
         if not found:
             raise RegistryError(Code.NO_SCHEMA, f"Schema {name} not found")
-        found = self.visible(found)
+        found = self.visible(found) or [one for one in found if self._is_part_of_visible(one.subject, one.version)]
         if not found:
             raise self._refusal(f"DESCRIBE on a topic whose subject has schema {name}")
         return found
 
     def version(self, subject: str, version: int, deleted: bool = False) -> Schema:
-        self.check(Operation.DESCRIBE, subject)
+        if not self.may(Operation.DESCRIBE, subject) and not self._is_part_of_visible(subject, version):
+            self.check(Operation.DESCRIBE, subject)
         with self.store.reading() as state:
             return state.version(subject, version, deleted)
 

@@ -38,7 +38,7 @@ def set_config(state: State, subject: str | None, body: Fields) -> tuple[list[Ch
         if body.get(name):
             raise RegistryError(Code.INVALID_CONFIG, f"{name} is not implemented in this registry; leave it out")
     given: Fields = {}
-    for name, kind in (("normalize", bool), ("compatibilityGroup", str)):
+    for name, kind in (("normalize", bool), ("validateNewSchemas", bool), ("compatibilityGroup", str)):
         if name in body:
             if not isinstance(body[name], kind):
                 raise RegistryError(Code.INVALID_CONFIG, f"{name} must be {'true or false' if kind is bool else 'a text'}")

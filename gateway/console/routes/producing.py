@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import time
 
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
 from broker.records.reader import Record
+from client import exact_json
 from client.client import Client
 from client.dead_letters import origin_of, unmarked
 from client.json_records import from_json
@@ -39,7 +39,7 @@ class Stored(BaseModel):
 @routes.post("/records/produce")
 def produce(visit: Changing, body: NewRecord) -> Response:
     try:
-        headers = from_json({"headers": json.loads(body.headers.strip() or "[]")}, 0).headers
+        headers = from_json({"headers": exact_json.loads(body.headers.strip() or "[]")}, 0).headers
     except (ValueError, RecursionError):
         raise ValueError('the headers are invalid; write them as in {"source": "console"}') from None
     outdated = {schema_header(part) for part in PARTS if getattr(body, part).format == "schema"}  # the data itself now names its schema

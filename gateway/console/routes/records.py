@@ -16,6 +16,7 @@ from pydantic import BaseModel
 
 from broker.records.reader import Record
 from broker.security.acls import Operation, Resource
+from client import exact_json
 from client.client import Client
 from client.consumer import READ_COMMITTED
 from client.dead_letters import origin_of, unmarked
@@ -156,7 +157,7 @@ def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
             if matches(record):
                 decoded = {f"{part}_decoded": found["value"] for part in PARTS if "value" in (found := display.decode(record, part))}
                 display.check_registry()
-                chunk += json.dumps({**source, **to_json(partition, record), **decoded}).encode() + b"\n"
+                chunk += exact_json.dumps({**source, **to_json(partition, record), **decoded}).encode() + b"\n"
             if len(chunk) >= EXPORT_CHUNK_BYTES or count % 10_000 == 0:  # a cancelled download is noticed only here
                 yield bytes(chunk)
                 chunk.clear()

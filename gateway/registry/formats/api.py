@@ -49,6 +49,18 @@ class Parsed(ABC):
     def decode(self, data: bytes) -> tuple[Any, str | None]:
         """The reverse of `encode`."""
 
+    def validate(self, data: bytes) -> None:
+        """Raise DataError unless the data that follows the schema id fits this schema."""
+        self.decode(data)
+
+    def messages(self) -> list[str]:
+        """The types that `encode` accepts as `message`."""
+        return []
+
+    def stores_literally(self, word: str) -> bool:
+        """Whether a word in lower case can be in a decoded value only if it is in its bytes. Then a search need not decode the others."""
+        return False
+
 
 class Budget:
     """Limits work that can grow exponentially with the input."""

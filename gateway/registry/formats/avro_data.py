@@ -15,9 +15,11 @@ from typing import Any
 from fastavro.io.binary_decoder import BinaryDecoder
 from fastavro.io.binary_encoder import BinaryEncoder
 
+from client import exact_json
 from gateway.registry.errors import DataError
-from gateway.registry.formats.api import Budget, sorted_json
+from gateway.registry.formats.api import Budget
 from gateway.registry.formats.avro_types import Names, Type, branches, name_of, resolve
+from gateway.registry.formats.floats import exact_float, shortest_single
 
 VALUES_MAX = 2_000_000
 DIGITS_MAX = 1000
@@ -30,7 +32,7 @@ def decode(data: bytes, schema: Any, names: Names) -> Any:
     if schema == "bytes":  # serializers write these without their length
         return data.decode("latin-1")
     try:
-        return _Reader(data, names).read(schema)
+        return _Reader(data, names).read_all(schema)
     except (EOFError, ValueError, TypeError, IndexError, ArithmeticError, struct.error) as error:
         raise DataError(f"it is not Avro of this schema ({str(error) or 'it ends too early'})") from None
 
@@ -66,6 +68,12 @@ class _Reader:
         self._names = names
         self._budget = Budget(min(VALUES_MAX, 10_000 + 20 * len(data)))
 
+    def read_all(self, schema: Any) -> Any:
+        value = self.read(schema)
+        if left := len(self._data) - self._input.tell():
+            raise ValueError(f"{left} of its bytes are left over")
+        return value
+
     def read(self, schema: Any) -> Any:
         self._budget.spend()
         schema = resolve(schema, self._names)
@@ -91,12 +99,14 @@ class _Reader:
                     return format(Decimal(f"{int.from_bytes(data, signed=True)}e-{schema.get('scale', 0)}"), "f")
                 return data.decode("latin-1")
             case "int" | "long":
-                return self._long()
+                whole = self._long()
+                whole.to_bytes(4 if schema["type"] == "int" else 8, signed=True)  # checks the range
+                return whole
             case "float" | "double":
-                number = self._decoder.read_float() if schema["type"] == "float" else self._decoder.read_double()
+                number = shortest_single(self._decoder.read_float()) if schema["type"] == "float" else self._decoder.read_double()
                 return number if math.isfinite(number) else _NOT_FINITE[str(number)]
             case "boolean":
-                return self._decoder.read_boolean()
+                return (False, True)[self._decoder.read_fixed(1)[0]]
         return None
 
     def _long(self) -> int:
@@ -142,12 +152,14 @@ class _Writer:
                     self._encoder.write_utf8(key)
                 self.write(item, schema["values" if kind == "map" else "items"], f"{path}[{key}]", default)
             self._encoder.write_long(0)
+        elif kind in ("float", "double") and not default and isinstance(value, int | float | Decimal) and not isinstance(value, bool):
+            self._scalar(exact_float(value, kind, path), schema, default)
         else:
             try:
                 self._scalar(value, schema, default)
             except (ValueError, TypeError, ArithmeticError):
                 wanted = "decimal" if _is_decimal(schema) else name_of(schema)
-                raise DataError(f"{path}: {sorted_json(value)[:60]} does not fit the type {wanted}") from None
+                raise DataError(f"{path}: {exact_json.dumps(value, exact_json.COMPACT)[:60]} does not fit the type {wanted}") from None
 
     def _scalar(self, value: Any, schema: Type, default: bool) -> None:
         kind = schema["type"]

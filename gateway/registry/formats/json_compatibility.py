@@ -34,6 +34,13 @@ class Node(NamedTuple):
         """The schema of the first keyword that is present; without one, the schema that allows everything."""
         return self.child(next((self.schema[name] for name in keywords if name in self.schema), True))
 
+    def target(self) -> Node:
+        """The schema that a mere `$ref` names. All references to it then share one comparison."""
+        if not isinstance(self.schema, dict) or self.schema.keys() - {"title", "description", "$comment"} != {"$ref"}:
+            return self
+        found = self.resolver.lookup(self.schema["$ref"])
+        return Node(found.contents, found.resolver).target()
+
     def without(self, *keywords: str) -> Node:
         return Node({name: value for name, value in self.schema.items() if name not in keywords}, self.resolver)
 
@@ -45,6 +52,7 @@ class Comparison:
         self._lenient = lenient
         self._budget = Budget()
         self._results: dict[tuple[int, ...], list[str]] = {}
+        self._reused: set[tuple[int, ...]] = set()
         self._alive: list[object] = []  # keeps the ids in `_results` unique
 
     def problems(self, reader: Node, writer: Node, path: str) -> list[str]:
@@ -53,13 +61,18 @@ class Comparison:
     def _compare(self, reader: Node, writers: list[Node], path: str) -> list[str]:
         """A pair that is reached again while it is compared counts as compatible. If it is not, the results that relied on that are dropped."""
         self._budget.spend()
+        reader, writers = reader.target(), [one.target() for one in writers]
         key = (id(reader.schema), *sorted({id(one.schema) for one in writers}))
         if key in self._results:
+            self._reused.add(key)
             return self._results[key]
         known = len(self._results)
         self._results[key] = []
         self._alive.append((reader, writers))
         found = list(dict.fromkeys(self._alternatives(reader, writers, path)))[:PROBLEMS_MAX]
+        if found and key not in self._reused:
+            del self._results[key]
+            return found
         while found and len(self._results) > known:
             self._results.popitem()
         return found

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
+from fractions import Fraction
+from functools import cached_property, partial
 from typing import Any, Self
 
 import msgspec
-from jsonschema import Draft7Validator, validators
+from jsonschema import Draft4Validator, Draft7Validator, validators
 from jsonschema.exceptions import SchemaError, UnknownType, ValidationError, best_match
 from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7, specification_with
 
+from client import exact_json
 from gateway.registry.errors import DataError, invalid_schema
 from gateway.registry.formats.api import Parsed, read_json, sorted_json
 from gateway.registry.formats.json_compatibility import Comparison, Node
 from gateway.registry.formats.json_keywords import search
 
+EXPONENT_MAX = 1000
+_DECODER = msgspec.json.Decoder(float_hook=exact_json.Number)
 _MALFORMED = (TypeError, AttributeError, ValueError, LookupError, ArithmeticError, Unresolvable, UnknownType, re.error)
 """What the libraries raise for a keyword with a value of the wrong type."""
 
@@ -29,28 +35,26 @@ class JsonSchema(Parsed):
             raise invalid_schema("a JSON Schema is an object, true or false")
         self.text = msgspec.json.format(text, indent=-1)
         self.identity = self.normalized = sorted_json(self._document)
-        self._imported: dict[str, Resource[Any]] = {}
+        self._imported: dict[str, JsonSchema] = {}
         for name, other in imports.items():
-            self._imported |= other._imported | {name: other._resource}
+            self._imported |= other._imported | {name: other}
         try:
             self._draft: Any = validators.validator_for(self._document, default=Draft7Validator)
-            self._resource: Resource[Any] = specification_with(self._draft.META_SCHEMA["$schema"], DRAFT7).create_resource(self._document)
-            empty: Registry[Any] = Registry(retrieve=self._retrieve)  # type: ignore[call-arg]
-            self._registry = empty.with_resources(self._imported.items())
-            self._root = Node(self._document, self._registry.resolver_with_root(self._resource))
+            self._specification = specification_with(self._draft.META_SCHEMA["$schema"], DRAFT7)
+            self._resource: Resource[Any] = self._specification.create_resource(self._document)
+            registry = _registry_of({name: other._resource for name, other in self._imported.items()})
+            self._root = Node(self._document, registry.resolver_with_root(self._resource))
         except _MALFORMED:
             raise invalid_schema("$schema and $id must be URIs") from None
-        self._validator = validators.extend(self._draft, {"pattern": _pattern})  # type: ignore[no-untyped-call]
 
-    def _retrieve(self, uri: str) -> Resource[Any]:
-        """A reference whose name is relative to an `$id`, or the schema of a draft."""
-        names = [name for name in self._imported if f"/{uri}".endswith(f"/{name.lstrip('./')}")]
-        if names:
-            return self._imported[max(names, key=len)]
-        draft = validators.validator_for({"$schema": uri}, default=None)  # type: ignore[arg-type]
-        if draft is None:
-            raise KeyError(uri)
-        return Resource.from_contents(draft.META_SCHEMA)
+    @cached_property
+    def _exact(self) -> Resource[Any]:
+        return self._specification.create_resource(json.loads(self.text, parse_float=_rational))
+
+    @cached_property
+    def _validator(self) -> Any:
+        registry = _registry_of({name: other._exact for name, other in self._imported.items()})
+        return validators.extend(self._draft, {"pattern": _pattern})(self._exact.contents, registry=registry)  # type: ignore[no-untyped-call]
 
     def check_new(self) -> None:
         try:
@@ -68,19 +72,67 @@ class JsonSchema(Parsed):
             return [f"one of the schemas is malformed ({str(error)[:200]})"]
 
     def encode(self, value: Any, message: str | None) -> bytes:
+        data = exact_json.encode(value)
+        self.validate(data)
+        return data
+
+    def validate(self, data: bytes) -> None:
+        number = _Fraction if self._draft is Draft4Validator else _rational  # 1.0 is an integer only in later drafts
         try:
-            problem = best_match(self._validator(self._document, registry=self._registry).iter_errors(value))
+            value = json.loads(data.decode(), parse_float=number, parse_constant=exact_json.refuse_constant)
+        except ValueError as error:
+            raise DataError(f"it cannot be read as JSON: {error}") from None
+        try:
+            problem = best_match(self._validator.iter_errors(value))
         except _MALFORMED as error:
             raise DataError(f"the schema cannot be applied: {str(error)[:200]}") from None
         if problem is not None:
             raise DataError(f"{problem.json_path}: {problem.message[:500]}")
-        return msgspec.json.encode(value)
 
     def decode(self, data: bytes) -> tuple[Any, None]:
         try:
-            return msgspec.json.decode(data), None
-        except (msgspec.DecodeError, UnicodeError) as error:
+            return _DECODER.decode(data), None
+        except (msgspec.DecodeError, UnicodeError, ArithmeticError) as error:
             raise DataError(str(error)) from None
+
+
+class _Fraction(Fraction):
+    """Makes the library's bounds and `multipleOf` exact. Its messages show the number as it was written."""
+
+    _text: str
+
+    def __new__(cls, text: str) -> Self:
+        if abs(int(text.lower().partition("e")[2] or 0)) > EXPONENT_MAX:
+            raise ValueError(f"the exponent of {text[:60]} is beyond {EXPONENT_MAX}")
+        number = super().__new__(cls, text)
+        number._text = text
+        return number
+
+    def __repr__(self) -> str:
+        return self._text
+
+    __str__ = __repr__
+
+
+def _rational(text: str) -> Fraction | int:
+    number = _Fraction(text)
+    return number.numerator if number.denominator == 1 else number
+
+
+def _registry_of(imported: dict[str, Resource[Any]]) -> Registry[Any]:
+    empty: Registry[Any] = Registry(retrieve=partial(_retrieve, imported))  # type: ignore[call-arg]
+    return empty.with_resources(imported.items())
+
+
+def _retrieve(imported: dict[str, Resource[Any]], uri: str) -> Resource[Any]:
+    """A reference whose name is relative to an `$id`, or the schema of a draft."""
+    names = [name for name in imported if f"/{uri}".endswith(f"/{name.lstrip('./')}")]
+    if names:
+        return imported[max(names, key=len)]
+    draft = validators.validator_for({"$schema": uri}, default=None)  # type: ignore[arg-type]
+    if draft is None:
+        raise KeyError(uri)
+    return Resource.from_contents(draft.META_SCHEMA)
 
 
 def _check_references(resource: Resource[Any], resolver: Any) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from gateway.registry.errors import Code, RegistryError, invalid_schema
 from gateway.registry.formats.api import SCHEMA_BYTES_MAX, Parsed, sorted_json
+from gateway.registry.formats.avro_spelling import normalize, without_comments
 from gateway.registry.schema import AVRO, JSON, PROTOBUF, TYPES, Reference, Schema, context_of
 
 REFERENCES_MAX = 200
@@ -30,32 +31,20 @@ _Key = tuple[str, str, tuple[tuple[str, Any], ...]]
 
 _PROTO_NOISE = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|"(?:\\.|[^"\\])*"?|'(?:\\.|[^'\\])*'?""", re.DOTALL)
 _PROTO_NAMES = re.compile(r"(?<![.\w])(\w+)\s*=\s*-?\d|\b(?:message|package)\s+([\w.]+)")
-_AVRO_NAMES = re.compile(r'"name"\s*:\s*"(?:[^"]*\.)?(\w+)"')
-
-
-class _AvroRoot(msgspec.Struct):
-    name: str = ""
-    namespace: str | None = None
 
 
 def sketch(schema: Schema) -> int:
-    """A hash of the names in a schema. It is equal for all spellings, so a search has to parse only a few stored schemas."""
+    """A hash that is equal for all spellings of a schema, so a search has to parse only a few stored schemas."""
     if schema.schema_type == PROTOBUF:
         found = _PROTO_NAMES.findall(_PROTO_NOISE.sub(" ", schema.schema))
         names = {field or other for field, other in found if not other.endswith("Entry")} - {"key", "value", "default"}
-    elif schema.schema_type == AVRO:  # the tables of many tenants differ only in their namespace
-        root = _decoded(schema.schema, _AvroRoot) or _AvroRoot()
-        names = {root.name.rpartition(".")[0] or root.namespace or "", *_AVRO_NAMES.findall(schema.schema)}
-    else:
-        names = {sorted_json(_decoded(schema.schema, Any))}
-    return hash((schema.schema_type, frozenset(names)))
-
-
-def _decoded(text: str, kind: Any) -> Any:
+        return hash(frozenset(names))
+    text = schema.schema.removeprefix("\ufeff")
     try:
-        return msgspec.json.decode(text, type=kind)
-    except (msgspec.DecodeError, RecursionError):
-        return None
+        document = normalize(msgspec.json.decode(without_comments(text)), "") if schema.schema_type == AVRO else msgspec.json.decode(text)
+        return hash((schema.schema_type, sorted_json(document)))
+    except (msgspec.DecodeError, RecursionError, ValueError, LookupError, TypeError):
+        return hash(text)
 
 
 def subject_of(reference: Reference, schema: Schema) -> str:

@@ -14,7 +14,8 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError, EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from gateway.registry.errors import DataError, invalid_schema
+from gateway.registry.errors import DataError, RegistryError, invalid_schema
+from gateway.registry.formats import protobuf_data
 from gateway.registry.formats.api import DEPTH_MAX, Parsed
 from gateway.registry.formats.protobuf_compatibility import Comparison
 from gateway.registry.formats.protobuf_text import Printer
@@ -22,6 +23,8 @@ from gateway.registry.formats.protoc import FILE_NAME, Files, built_in, compile_
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+=*")
 _FILE_NAMES = re.compile(r"""["']([a-z_/]+\.proto)["']""")
+_IMPLIED = {"(confluent.": "confluent/meta.proto", "confluent.type.Decimal": "confluent/type/decimal.proto"}
+"""Kafka Connect's converter uses these names without their imports."""
 
 
 class ProtobufSchema(Parsed):
@@ -36,9 +39,8 @@ class ProtobufSchema(Parsed):
         try:
             if _BASE64.fullmatch(text.strip()):
                 text = _text_of(text, referenced)
-            available = _with_built_in(_FILE_NAMES.findall(text), referenced)
-            self._file: FileDescriptorProto = compile_text(text, available)
-            self._files: Files = _closure(self._file, available)
+            self._files: Files = _compiled(text, referenced)
+            self._file: FileDescriptorProto = self._files[FILE_NAME]
             self._pool = _pool_of(self._files)
             self.identity = Printer(self._file, self._pool, normalize=False).text()
             self.normalized = Printer(self._file, self._pool, normalize=True).text()
@@ -64,12 +66,26 @@ class ProtobufSchema(Parsed):
         if not isinstance(value, dict):
             raise DataError("a Protobuf message is a JSON object")
         try:
-            data: bytes = json_format.ParseDict(value, self._new(position), descriptor_pool=self._pool).SerializeToString()
+            data: bytes = protobuf_data.from_json(value, self._new(position), self._pool).SerializeToString()
         except (json_format.Error, EncodeError, TypeError, ValueError) as error:
             raise DataError(" ".join(str(error).split())[:500]) from None
         return (b"\0" if position == (0,) else b"".join(map(_varint, (len(position), *position)))) + data
 
     def decode(self, data: bytes) -> tuple[Any, str]:
+        message = self._read(data)
+        try:
+            return protobuf_data.to_json(message, self._pool), message.DESCRIPTOR.full_name
+        except (DecodeError, json_format.Error, TypeError, ValueError) as error:
+            raise DataError(str(error)) from None
+
+    def validate(self, data: bytes) -> None:
+        if missing := self._read(data).FindInitializationErrors():
+            raise DataError(f"$.{missing[0]}: the required field is missing")
+
+    def messages(self) -> list[str]:
+        return list(self._names.values())
+
+    def _read(self, data: bytes) -> Any:
         rest = BytesIO(data)
         position = tuple(_read_varint(rest) for _ in range(min(_read_varint(rest), DEPTH_MAX))) or (0,)
         if position not in self._names:
@@ -77,15 +93,24 @@ class ProtobufSchema(Parsed):
         message = self._new(position)
         try:
             message.ParseFromString(rest.read())
-            value = json_format.MessageToDict(
-                message, always_print_fields_with_no_presence=True, preserving_proto_field_name=True, descriptor_pool=self._pool
-            )
-        except (DecodeError, json_format.Error, TypeError, ValueError) as error:
+        except (DecodeError, ValueError) as error:
             raise DataError(str(error)) from None
-        return value, self._names[position]
+        return message
 
     def _new(self, position: tuple[int, ...]) -> Any:
         return GetMessageClass(self._pool.FindMessageTypeByName(self._names[position]))()
+
+
+def _compiled(text: str, referenced: Files) -> Files:
+    imported = _FILE_NAMES.findall(text)
+    available = _with_built_in(imported, referenced)
+    try:
+        return _closure(compile_text(text, available), available)
+    except RegistryError as error:
+        missing = [file for name, file in _IMPLIED.items() if name in str(error) and file not in imported]
+        if not missing:
+            raise
+    return _compiled(text + "".join(f'\nimport "{file}";' for file in missing), referenced)
 
 
 def _text_of(encoded: str, referenced: Files) -> str:

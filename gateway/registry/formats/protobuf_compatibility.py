@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from copy import deepcopy
 
-from google.protobuf.descriptor_pb2 import DescriptorProto
+from google.protobuf.descriptor_pb2 import DescriptorProto, FeatureSet, FileDescriptorProto
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto as Field
 
 from gateway.registry.formats.protobuf_text import oneof_of, type_of
@@ -27,11 +28,28 @@ def _walk(messages: Iterable[DescriptorProto], prefix: str = "") -> Iterator[tup
         yield from _walk(message.nested_type, f"{prefix}{message.name}.")
 
 
+def _as_proto2(file: FileDescriptorProto) -> FileDescriptorProto:
+    """Editions spell required fields and groups as features of a field or of its file."""
+    if file.syntax != "editions":
+        return file
+    file = deepcopy(file)
+    messages = dict(_walk(file.message_type, f".{file.package}." if file.package else "."))
+    maps = {name for name, message in messages.items() if message.options.map_entry}
+    for name in messages.keys() - maps:
+        for field in messages[name].field:
+            if field.options.features.field_presence == FeatureSet.LEGACY_REQUIRED:
+                field.label = Field.LABEL_REQUIRED
+            encoding = field.options.features.message_encoding or file.options.features.message_encoding
+            if encoding == FeatureSet.DELIMITED and field.type == Field.TYPE_MESSAGE and field.type_name not in maps:
+                field.type = Field.TYPE_GROUP
+    return file
+
+
 def _index(files: Files) -> dict[str, tuple[str, DescriptorProto]]:
     """Messages with their names inside the package, by the name that fields use."""
     found = {}
     for file in files.values():
-        for name, message in _walk(file.message_type):
+        for name, message in _walk(_as_proto2(file).message_type):
             found[f".{file.package}.{name}" if file.package else f".{name}"] = name, message
     return found
 
@@ -92,7 +110,9 @@ class Comparison:
         mismatch = f"{path}: {type_of(writer).lstrip('.')} cannot be read as {type_of(reader).lstrip('.')}"
         if reader.label == Field.LABEL_REQUIRED and writer.label != Field.LABEL_REQUIRED:
             yield f"{path}: the field is required, but may be missing in the data"
-        if reader.type != writer.type and not any({reader.type, writer.type} <= types for types in _ALIKE):
+        if {reader.type, writer.type} == {Field.TYPE_MESSAGE, Field.TYPE_GROUP}:
+            yield f"{path}: the encoding changes between a delimited group and a message with a length"
+        elif reader.type != writer.type and not any({reader.type, writer.type} <= types for types in _ALIKE):
             yield mismatch
         elif reader.type in (Field.TYPE_MESSAGE, Field.TYPE_GROUP):
             (read_name, read), (written_name, written) = self._read[reader.type_name], self._written[writer.type_name]

@@ -96,6 +96,11 @@ class Printer:
         for one in message.extension_range:
             yield f"extensions {_range(one.start, one.end - 1)}{self._brackets(one.options)};"
         movable = not scope.inline or len(scope.inline) == len(message.nested_type)
+        if self._normalize and not movable and all(one.options.map_entry for one in scope.inline.values()):
+            # Java's normalizing serializer does not count the entries of maps in a position, so they come last.
+            movable = True
+            for nested in scope.take():
+                yield from self._message(nested, scope)
         members: dict[int, list[Field]] = {}
         for field in self._ordered(message.field, "number") if movable else message.field:
             members.setdefault(-field.number if oneof_of(field) is None else field.oneof_index, []).append(field)

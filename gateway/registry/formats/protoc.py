@@ -11,7 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterable
 from functools import cache
-from importlib import import_module
+from importlib import import_module, resources
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -26,6 +26,8 @@ Files = dict[str, FileDescriptorProto]
 
 _PROGRAM = "import os, sys; from grpc_tools._protoc_compiler import run_main; sys.exit(run_main(list(map(os.fsencode, sys.argv))))"
 _GOOGLE = re.compile(r"google/(?:protobuf|type)/[a-z_]{1,40}\.proto")
+_FEATURES = {f"google/protobuf/{language}_features.proto" for language in ("cpp", "go", "java")}
+"""These have no Python module; protoc comes with their sources."""
 _MAP_ENTRY = re.compile(r"\boption\s+map_entry\s*=\s*true\s*;")
 _MAP_MARK = 536_870_907
 _DECIMAL = "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }"
@@ -47,7 +49,7 @@ def built_in(name: str) -> Files:
         return {}
     try:
         return _load(name)
-    except ModuleNotFoundError:
+    except (ModuleNotFoundError, FileNotFoundError):
         return {}
 
 
@@ -55,6 +57,9 @@ def built_in(name: str) -> Files:
 def _load(name: str) -> Files:
     if name in _CONFLUENT:
         file = compile_text(f'syntax = "proto3"; {_CONFLUENT[name]}', _load("google/protobuf/descriptor.proto"))
+        file.name = name
+    elif name in _FEATURES:
+        file = compile_text((resources.files("grpc_tools") / "_proto" / name).read_text("utf-8"), _load("google/protobuf/descriptor.proto"))
         file.name = name
     else:
         module = import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")

@@ -11,6 +11,7 @@ import fastavro
 import pytest
 from jsonschema import Draft7Validator
 
+from client import exact_json
 from gateway.registry.codec import Codec
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.parsing import Parser, sketch
@@ -224,4 +225,4 @@ def test_bad_data_raises_only_data_errors():
         for _ in range(500):
             cut = chance.randrange(5, len(data))
             with suppress(DataError):
-                text(one.decode(data[:cut] + chance.randbytes(chance.randrange(3)) + data[cut + chance.choice([1, 99]) :]).value)
+                exact_json.encode(one.decode(data[:cut] + chance.randbytes(chance.randrange(3)) + data[cut + chance.choice([1, 99]) :]).value)

@@ -1,0 +1,58 @@
+"""Schemas as other tools write them, and as other registries have accepted them."""
+
+from gateway.registry.formats.parsing import sketch
+from gateway.registry.schema import Schema
+from tests.unit.registry.harness import Api, record, text
+from tests.unit.registry.test_formats import P3, parse
+
+
+def test_avro_comments_make_no_new_version():
+    api, schema = Api(), text(record() | {"doc": "http://a/*b*/"})
+    assert api.register("s", f'/* "one */ {schema} // two') == api.register("s", schema) == (1, 1)
+
+
+def test_invalid_defaults_can_be_allowed():
+    api, schema = Api(), record(a=("string", None))
+    assert api.register("s", schema) == 42201 and "validateNewSchemas" in api.message
+    api("PUT /config/s", validateNewSchemas=False)
+    assert api.register("s", schema) == (1, 1)
+
+
+def test_avro_schemas_with_the_same_names_are_not_compared():
+    assert len({sketch(Schema(schema=text(one))) for one in (record(a="int"), record(a="long"), record(a="int") | {"doc": "x"})}) == 3
+
+
+def test_connect_needs_no_imports():
+    assert parse("PROTOBUF", P3 + 'message M { confluent.type.Decimal a = 1 [(confluent.field_meta).doc = "x"]; }').messages() == ["M"]
+
+
+def test_features_of_editions_break_readers():
+    source = 'edition = "2023"; import "google/protobuf/java_features.proto"; %s message M { M a = 1; map<int32, M> b = 2; int32 c = 3 %s; }'
+    new = parse("PROTOBUF", source % ("option features.message_encoding = DELIMITED;", "[features.field_presence = LEGACY_REQUIRED]"))
+    assert [problem[:3] for problem in new.problems_reading(parse("PROTOBUF", source % ("", "")), False)] == ["M.a", "M.c"]
+
+
+def test_the_normal_form_sorts_fields_and_does_not_count_maps():
+    source = parse("PROTOBUF", P3 + "message M { map<int32, M> b = 2; int32 a = 1; message X {} message Y {} }")
+    normal = parse("PROTOBUF", source.normalized)
+    assert normal.normalized == normal.text and normal.text.index("a = 1") < normal.text.index("b = 2")
+    assert [one.decode(b"\4\0\2")[1] for one in (source, normal)] == ["M.X", "M.Y"]
+
+
+def test_recursive_unions_are_compared():
+    def tree(count):
+        return parse("JSON", {"anyOf": [{"type": "object", "properties": {"next": {"$ref": "#"}, "op": {"const": one}}} for one in range(count)]})
+
+    assert tree(13).problems_reading(tree(12), False) == []
+    assert "enum lacks 12" in str(tree(12).problems_reading(tree(13), False))
+
+
+def test_a_reader_sees_only_the_versions_that_its_schemas_refer_to():
+    owner = Api()
+    owner.register("inner", record("I"))
+    owner.register("inner", record("I", secret=("int", 0)))
+    owner.register("middle", record("M", a="I"), references=[{"name": "I", "subject": "inner", "version": 1}])
+    owner.register("t-value", record(a="M"), references=[{"name": "M", "subject": "middle", "version": 1}])
+    reader = Api(owner.topic, {("DESCRIBE", "t")})
+    assert reader("GET /subjects/inner/versions/1")["id"] == reader("GET /schemas/ids/1")["id"] == 1
+    assert reader("GET /subjects/inner/versions/2") == reader("GET /schemas/ids/2") == Api(owner.topic, set())("GET /schemas/ids/1") == 40301
