@@ -15,6 +15,7 @@ from admin_api.view import ClusterOperations
 from broker.metadata.mirrors import Mirror, SourceAccess
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.promotion import PromotionRequest
+from broker.mirror.reverting import RevertRequest
 
 Servers = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], Field(min_length=1, max_length=100, description="Brokers, as host:port.")]
 Pattern = Annotated[str, Field(max_length=10_000, description="A regular expression for whole names; empty: all topics.")]
@@ -49,6 +50,7 @@ class NewMirror(MirrorName):
     topics: Pattern = ""
     replicas: int = Field(0, ge=0, le=100, description="0: as in the source.")
     acls: bool = False
+    quotas: bool = False
     bytes_per_second: Rate = 0
     dry_run: bool = False
 
@@ -62,6 +64,7 @@ class MirrorChange(MirrorName):
     bytes_per_second: Rate | None = None
     paused: bool | None = None
     acls: bool | None = None
+    quotas: bool | None = None
 
 
 class MirrorDeletion(MirrorName):
@@ -74,6 +77,17 @@ class MirrorPromotion(MirrorName):
     ignore_groups: bool = Field(False, description="Promote although groups still have members.")
     force: bool = Field(False, description="Do not ask the source, and abort open transactions.")
     dry_run: bool = Field(False, description="Only list the topics and warnings.")
+
+
+class MirrorCheck(MirrorName):
+    topics: Pattern = ""
+
+
+class MirrorRevert(MirrorCheck):
+    quiet_ms: int = Field(3_000, ge=0, le=600_000, description="How long no group must commit here.")
+    keep_diverged: bool = Field(False, description="Append behind records that only the source has.")
+    cancel: bool = Field(False, description="Give up an unfinished revert, and open the topics here again.")
+    dry_run: bool = Field(False, description="Only check, and list the topics and warnings.")
 
 
 class MirrorPart(MirrorName):
@@ -98,9 +112,15 @@ def mirror_routes(operations: ClusterOperations) -> APIRouter:
 
     @routes.get("/status")
     @needs(READ)
-    async def mirror_status(name: str) -> Response:
-        """One mirror, with its partitions."""
-        return answer(await operations.mirrors.status(name))
+    async def mirror_status(name: str, check: bool = False) -> Response:
+        """One mirror, with its partitions. `check` also asks the source, and adds `complete` and `missing`."""
+        return answer(await (operations.mirrors.checked_status(name, "") if check else operations.mirrors.status(name)))
+
+    @routes.post("/check")
+    @needs(CHANGE)
+    async def check_mirror(body: MirrorCheck) -> Response:
+        """The status, with `complete` and `missing` for some of the topics."""
+        return answer(await operations.mirrors.checked_status(body.name, body.topics))
 
     @routes.post("")
     @needs(CHANGE)
@@ -119,6 +139,12 @@ def mirror_routes(operations: ClusterOperations) -> APIRouter:
     async def promote_mirror(body: MirrorPromotion) -> Response:
         """End the copy and open the topics for writes. Repeat it until `promoted` is true."""
         return answer(await operations.mirrors.promote(body.name, PromotionRequest(**body.model_dump(exclude={"name"}))))
+
+    @routes.post("/revert")
+    @needs(CHANGE)
+    async def revert_mirror(body: MirrorRevert) -> Response:
+        """Close promoted topics, and write their new records and offsets to the source. Repeat it until `done` is true."""
+        return answer(await operations.mirrors.revert(body.name, RevertRequest(**body.model_dump(exclude={"name"}))))
 
     @routes.post("/verify")
     @needs(CHANGE)

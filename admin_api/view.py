@@ -13,6 +13,7 @@ from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.metrics import Family
 from broker.mirror.promotion import PromotionRequest
+from broker.mirror.reverting import RevertRequest
 from broker.security.acls import Operation
 from broker.security.caller import Caller
 from broker.security.credentials import Credential
@@ -32,6 +33,10 @@ class ClusterMirrors(Protocol):
     async def change(self, change: ChangeMirror) -> Json: ...
 
     async def promote(self, name: str, request: PromotionRequest) -> Json: ...
+
+    async def revert(self, name: str, request: RevertRequest) -> Json: ...
+
+    async def checked_status(self, name: str, topics: str) -> Json: ...
 
     async def verify(self, name: str, topic: str, partition: int, offset: int) -> Json: ...
 

@@ -34,12 +34,36 @@ class SourceAccess(msgspec.Struct, frozen=True, omit_defaults=True):
         return "SourceAccess(hidden)"
 
 
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """A partition's committed records below the offset `own` are in the source, below `source`. `sent` of them came from a revert."""
+
+    own: int = 0
+    source: int = 0
+    sent: int = 0
+
+
+class Handover(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Where a topic was promoted. Below `ends`, both sides have the same offsets. A revert writes as `producer_id`, and advances `cursors`."""
+
+    topic_id: bytes
+    source_id: bytes
+    ends: tuple[int, ...]
+    cursors: dict[int, Cursor] = {}
+    producer_id: int = -1
+
+    def end(self, partition: int) -> int:
+        return self.ends[partition] if partition < len(self.ends) else 0
+
+    def cursor(self, partition: int) -> Cursor:
+        return self.cursors.get(partition) or Cursor(self.end(partition), self.end(partition))
+
+
 class Mirror(msgspec.Struct, frozen=True, omit_defaults=True):
     """`servers`: "host:port" of the source. `topics`: a pattern for `selects`. `replicas` 0: as in the source. `bytes_per_second`: for each broker, 0
     = no limit.
 
-    `promoted`: topics that are never copied again. `ended`: all were promoted, and no new ones are followed. `copied_acls`: those that the mirror has
-    added, and removes when the source does.
+    `promoted`: topics that belong to this cluster. `ended`: all were promoted, and no new ones are followed. `copied_acls`: those that the mirror has
+    added, and removes when the source does. `handovers` (by topic) and `quotas` need feature level 8.
     """
 
     name: str
@@ -54,14 +78,20 @@ class Mirror(msgspec.Struct, frozen=True, omit_defaults=True):
     ended: bool = False
     promoted: tuple[str, ...] = ()
     copied_acls: tuple[Acl, ...] = ()
+    handovers: dict[str, Handover] = {}
+    quotas: bool = False
 
 
 class TopicOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Marks a topic as a copy until all its partitions are promoted. `source_id`: the topic's id there, zeros if it has none."""
+    """Marks a topic as a copy until all its partitions are promoted. `source_id`: the topic's id there, zeros if it has none.
+
+    `closed` marks a promoted topic that a revert has closed for writes. It is no copy.
+    """
 
     mirror: str
     source_id: bytes
     promoting: bool = False
+    closed: bool = False
 
 
 def selects(pattern: str, topic: str) -> bool:

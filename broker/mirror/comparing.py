@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from broker.errors import KafkaError
+from broker.metadata.mirrors import Handover
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.source import EARLIEST, LATEST, Source, leaders_of
 from broker.partition.api import ReadResult
@@ -39,7 +40,7 @@ class Comparison(msgspec.Struct):
     error: str = ""
 
 
-async def compare(source: Source, partition: Partition, offset: int, clock: Clock) -> Comparison:
+async def compare(source: Source, partition: Partition, offset: int, clock: Clock, handover: Handover | None) -> Comparison:
     """Compare from `offset` on, for about PART_MS. Raises SourceError or KafkaError."""
     place, own_end = (partition.topic, partition.index), partition.high_watermark
     leader = leaders_of((await source.topics([partition.topic])).values()).get(place)
@@ -47,6 +48,9 @@ async def compare(source: Source, partition: Partition, offset: int, clock: Cloc
         raise SourceError("the source has no such partition")
     start, end = [(await source.offsets({place: leader}, which))[place] for which in (EARLIEST, LATEST)]
     result = Comparison(max(offset, start, partition.log_start_offset), min(end, own_end), missing=max(0, end - max(own_end, start)))
+    if handover is not None and handover.cursors:  # a revert does not keep offsets
+        result.end_offset = min(result.end_offset, handover.end(partition.index))
+        result.missing = max(0, end - handover.cursor(partition.index).source)
     if partition.config.mirror and own_end > end:
         result.difference = f"the copy ends at offset {own_end}, but the source at {end}"
     stop_ms = clock.now_ms() + PART_MS
@@ -54,18 +58,18 @@ async def compare(source: Source, partition: Partition, offset: int, clock: Cloc
         theirs = (await source.fetch(leader.broker, [(place, leader, result.next_offset)], READ_BYTES, 0)).get(place)
         if theirs is not None:  # a quota makes the response empty
             check_code(theirs.error_code, "reading the partition")
-            ours = await _read(partition, result.next_offset)
+            ours = b"".join((await read_own(partition, result.next_offset)).chunks)
             await asyncio.to_thread(compare_batches, theirs.records or b"", ours, partition.config.compacted, result)
     return result
 
 
-async def _read(partition: Partition, offset: int) -> bytes:
+async def read_own(partition: Partition, offset: int, committed: bool = False) -> ReadResult:
     future: asyncio.Future[ReadResult] = asyncio.get_running_loop().create_future()
-    partition.read(offset, READ_BYTES, -1, False, True, future.set_result)
+    partition.read(offset, READ_BYTES, -1, committed, True, future.set_result)
     found = await asyncio.shield(future)
     if found.error:
         raise KafkaError(found.error, f"the copy cannot be read at offset {offset}: {found.error.name}")
-    return b"".join(found.chunks)
+    return found
 
 
 def compare_batches(theirs: Buffer, ours: Buffer, compacted: bool, result: Comparison) -> None:

@@ -29,6 +29,10 @@ class SourceError(Exception):
     """The source cannot be reached, or has refused a request. The text has no secrets."""
 
 
+class UnsupportedError(SourceError):
+    """The source does not know a request."""
+
+
 def check_code(code: int, what: str, message: str | None = None) -> None:
     """Raise SourceError unless `code` is 0."""
     if code:
@@ -58,6 +62,7 @@ class _Receiver(asyncio.BufferedProtocol):
         self.bytes_max = GREETING_BYTES_MAX
         self.received_bytes = 0
         self.closed = False
+        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._length = self._buffer = bytearray(4)
         self._filled = 0
 
@@ -81,6 +86,8 @@ class _Receiver(asyncio.BufferedProtocol):
             self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if not self.closed:
+            self.ended.set_result(None)
         self.closed = True
         self._deliver(None)
 
@@ -114,7 +121,10 @@ class Connection:
             try:
                 receiver = await self._connected()
                 if (version := self._session.version(request, first, last)) is None:
-                    raise ConnectionError(f"it lacks version {first} of {APIS[request.api_key].name}; a mirror needs Kafka 2.8 or later")
+                    answered = True
+                    raise UnsupportedError(f"the source lacks version {first} of {APIS[request.api_key].name}")
+                if throttled_s := self._session.throttled_s(asyncio.get_running_loop().time()):
+                    await asyncio.wait([receiver.ended], timeout=throttled_s)
                 answer = await self._exchange(receiver, request, response, version)
                 answered = True
                 return answer
@@ -123,6 +133,10 @@ class Connection:
             finally:
                 if self._receiver is not None and (self._closed or not answered):
                     self._receiver.close()
+
+    def knows(self, request: type[Message], version: int) -> bool:
+        """Whether the broker had this version or a later one when it last answered."""
+        return self._session.versions.get(request.api_key, (0, -1))[1] >= version
 
     def close(self) -> None:
         """A request that is running fails."""

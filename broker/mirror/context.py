@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import NamedTuple, Protocol
 
 from broker.coordinator.coordination import Coordination
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.memory import MemoryBudget
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.partition import Partition
 from broker.replicas.ends import PartitionEnds
 from raft.api import Clock
 from wal.entry import GroupId
+
+
+class SharePosition(Protocol):
+    @property
+    def error(self) -> int: ...
+
+    @property
+    def start_offset(self) -> int: ...
 
 
 class MirrorContext(NamedTuple):
@@ -36,3 +44,5 @@ class MirrorContext(NamedTuple):
     alive: Callable[[], frozenset[int]]
     has_room: Callable[[], bool]
     new_id: Callable[[], bytes]
+    read_shares: Callable[[str, Collection[GroupId]], Awaitable[Mapping[GroupId, SharePosition]]]
+    set_shares: Callable[[str, Collection[TopicImage], dict[GroupId, int]], Awaitable[Mapping[GroupId, SharePosition]]]

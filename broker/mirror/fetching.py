@@ -12,7 +12,7 @@ from typing import NamedTuple
 from broker.errors import ErrorCode
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.controller import sleep
-from broker.mirror.connection import SourceError, check_code
+from broker.mirror.connection import SourceError, UnsupportedError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import Copy
 from broker.mirror.source import EARLIEST, LATEST, Leader, Source, leaders_of
@@ -22,6 +22,8 @@ from wal.entry import GroupId
 FETCH_BYTES, FETCH_BYTES_MIN = 8 << 20, 64 << 10
 """For all brokers of the source together, and for each one."""
 WAIT_MS, BUSY_MS = 500, 5
+BEHIND_WAIT_MS = 20_000
+"""Kafka 3.6 cancels a read from tiered storage after the wait of the fetch. Records that are at hand come at once anyway."""
 PARTITIONS_PER_MS = 20
 """Each fetch names all partitions. After a small response, records gather for a time that grows with their number."""
 BATCHES_PER_TURN = 1_000
@@ -121,10 +123,15 @@ class Fetcher:
         wanted = []
         for copy, leader, _ in asked:
             epoch, _ = copy.writer.state.last_epoch(copy.writer.end_offset)
-            copy.checked = epoch < 0
+            copy.checked = epoch < 0 or leader.epoch < 0
             if not copy.checked:
                 wanted.append((copy.place, leader, epoch))
-        ends = await self._source.epoch_ends(broker, wanted) if wanted else {}
+        try:
+            ends = await self._source.epoch_ends(broker, wanted) if wanted else {}
+        except UnsupportedError:  # `Source.weaker_checks` reports it
+            for one in asked:
+                one.copy.checked = True
+            return
         for one in asked:
             if one.current and not one.copy.checked:
                 end = ends.get(one.copy.place)
@@ -143,9 +150,11 @@ class Fetcher:
         if not ready:
             return 0
         wanted = [(copy.place, leader, position) for copy, leader, position in ready]
+        behind = any((one.copy.source_end or 0) > one.position for one in ready)
+        wait_ms = BEHIND_WAIT_MS if behind else WAIT_MS if len(ready) == len(asked) else BUSY_MS
         self._memory.add(max_bytes)
         try:
-            found = await self._source.fetch(broker, wanted, max_bytes, WAIT_MS if len(ready) == len(asked) else BUSY_MS)
+            found = await self._source.fetch(broker, wanted, max_bytes, wait_ms)
             await self._take([(one, found[one.copy.place]) for one in ready if one.copy.place in found])
         finally:
             self._memory.add(-max_bytes)

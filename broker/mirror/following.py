@@ -7,7 +7,7 @@ from typing import NamedTuple
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.mirrors import LOCAL_SETTINGS, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
-from broker.metadata.operations.mirrors import FollowAcls, FollowTopics, check_copied_acls, stored_acls
+from broker.metadata.operations.mirrors import FollowAcls, FollowTopics, check_copied_acls, moved_acls, stored_acls
 from broker.metadata.operations.topics import NewTopic
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.context import MirrorContext
@@ -16,7 +16,10 @@ from broker.mirror.settings import settings_of_copy
 from broker.mirror.source import TOPICS_PER_REQUEST, Settings, Source, Topics
 from broker.protocol._generated.metadata import MetadataResponseTopic
 
-INTERNAL_PREFIX = "__"
+BROKERS_TOPICS = (
+    "__(consumer_offsets|transaction_state|share_group_state|cluster_metadata|remote_log_metadata|meta)"
+    "|__(amazon_msk|redpanda|strimzi|CruiseControl|KafkaCruiseControl).*"
+)
 
 
 class TopicPlan(NamedTuple):
@@ -43,16 +46,21 @@ class Plan(NamedTuple):
 
 
 def _is_wanted(mirror: Mirror, image: MetadataImage, name: str) -> bool:
-    """A copy is followed even if the pattern has changed since. Names with two underscores belong to brokers, and need a pattern."""
+    """A copy is followed even if the pattern has changed since. Topics about the source's brokers need a pattern."""
     topic = image.topics.get(name)
     if topic is not None and topic.origin is not None and topic.origin.mirror == mirror.name:
-        return not topic.origin.promoting
-    return selects(mirror.topics, name) if mirror.topics else not name.startswith(INTERNAL_PREFIX)
+        return not (topic.origin.promoting or topic.origin.closed)
+    return selects(mirror.topics, name) if mirror.topics else not selects(BROKERS_TOPICS, name)
+
+
+def wanted_topics(mirror: Mirror, image: MetadataImage, topics: Topics) -> list[str]:
+    """The topics of the source that should have a copy here."""
+    return sorted(name for name in topics.keys() - mirror.promoted if not topics[name].is_internal and _is_wanted(mirror, image, name))
 
 
 async def make_plan(context: MirrorContext, mirror: Mirror, source: Source, topics: Topics) -> Plan:
     """`topics`: all of the source. Raises SourceError."""
-    names = sorted(name for name in topics.keys() - mirror.promoted if not topics[name].is_internal and _is_wanted(mirror, context.image(), name))
+    names = wanted_topics(mirror, context.image(), topics)
     plan = Plan([], {})
     for start in range(0, len(names), TOPICS_PER_REQUEST):
         for result in await source.settings(names[start : start + TOPICS_PER_REQUEST]):
@@ -106,8 +114,9 @@ async def follow_acls(context: MirrorContext, mirror: Mirror, source: Source) ->
         return
     wanted = await source.acls()
     stored = stored_acls(context.image(), wanted)
-    check_copied_acls(context.image(), (acl for acl in wanted if acl not in stored))
-    if not stored >= set(wanted) >= set(mirror.copied_acls):
+    moved = moved_acls(mirror, wanted)
+    check_copied_acls(context.image(), (acl for acl in wanted if acl not in stored and acl not in moved))
+    if not stored >= set(wanted) - moved >= set(mirror.copied_acls) - moved:
         await context.controller.submit(FollowAcls(mirror.name, wanted), INTERNAL_TIMEOUT_MS)
 
 

@@ -20,13 +20,12 @@ from broker.metadata.image import TopicImage
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
-from broker.mirror.source import Place, Source
+from broker.mirror.positions import IDLE, check_shares, share_offsets
+from broker.mirror.source import SHARE, Place, Source
 from broker.protocol._generated.list_groups import ListedGroup
 from broker.settings import int_setting
 
 GROUPS_AT_A_TIME = 20
-SHARE = "share"
-_IDLE = ("Empty", "Dead")
 
 
 class GroupsReport(msgspec.Struct):
@@ -55,7 +54,10 @@ class GroupCopier:
         report = GroupsReport()
         async with self._lock:
             try:
-                groups = [(broker, group) for broker, group in await self._source.groups() if group.protocol_type != SHARE]
+                failures: list[str] = []
+                groups = await self._source.groups(failures)
+                if failures:
+                    report.failed[""] = f"some groups may be missing: {failures[0]}"
                 report.listed = [group.group_id for _, group in groups]
                 if groups:
                     await self._context.coordination.internal_topics.ensure(GROUPS_TOPIC)
@@ -74,7 +76,7 @@ class GroupCopier:
 
     def _copied_topic(self, name: str) -> TopicImage | None:
         topic = self._context.image().topics.get(name)
-        return topic if topic is not None and topic.origin is not None and not topic.origin.promoting else None
+        return topic if topic is not None and topic.origin is not None and not (topic.origin.promoting or topic.origin.closed) else None
 
     async def _ends(self, topics: Collection[str]) -> dict[Place, int | None]:
         """The end of each copy, None if its leader does not answer. Without topics that the source has created again."""
@@ -93,10 +95,10 @@ class GroupCopier:
         except KafkaError:
             return  # another node coordinates it
         try:
-            committed = {place: one for place, one in (await self._source.committed(broker, name)).items() if place in ends}
+            committed = {place: one for place, one in (await self._source.committed(broker, group, stable=last)).items() if place in ends}
             if committed:
                 report.copied.append(name)
-                if group.group_state not in _IDLE:
+                if group.group_state not in IDLE:
                     report.active.append(name)
             offsets = {}
             for place, one in committed.items():
@@ -105,9 +107,13 @@ class GroupCopier:
                     check_code(one.error_code, f"its offset in {place[0]}-{place[1]}")
                     if end is None:
                         raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{place[0]}-{place[1]} has no leader here")
-                if end is not None and topic is not None and not one.error_code and one.committed_offset >= 0:
-                    offsets[place] = StoredOffset(min(one.committed_offset, end), COPIED_EPOCH, one.metadata or "", -1, -1, topic.topic_id)
-            if not await _store(machine, name, offsets, self._renewed_until_ms(last)):
+                if end is not None and topic is not None and not one.error_code and one.offset >= 0:
+                    offsets[place] = StoredOffset(min(one.offset, end), COPIED_EPOCH, one.metadata, -1, -1, topic.topic_id)
+            if group.protocol_type == SHARE:
+                stored = await _store_shares(self._context, name, offsets)
+            else:
+                stored = await _store(machine, name, offsets, self._renewed_until_ms(last))
+            if not stored:
                 report.running.append(name)
             report.done.append(name)
         except (SourceError, KafkaError) as error:
@@ -139,4 +145,22 @@ async def _store(machine: GroupsMachine, group: str, offsets: Mapping[Place, Sto
     for code in result.values():
         if code:
             raise KafkaError(code)
+    return True
+
+
+async def _store_shares(context: MirrorContext, group: str, offsets: Mapping[Place, StoredOffset]) -> bool:
+    """Like `_store`, but a share group without members always follows the source: its positions do not show who has set them."""
+    image = context.image()
+    known = await share_offsets(context, group, [image.topics[name] for name in sorted({name for name, _ in offsets})])
+    changed = {place: one.offset for place, one in offsets.items() if one.offset != known.get(place)}
+    if not changed:
+        return True
+    topics = {name: image.topics[name] for name, _ in changed}
+    starts = {topics[name].partitions[number].group_id: offset for (name, number), offset in changed.items()}
+    try:
+        check_shares(group, await context.set_shares(group, topics.values(), starts))
+    except KafkaError as error:
+        if error.code != ErrorCode.NON_EMPTY_GROUP:
+            raise
+        return all(known.get(place, -1) > offset for place, offset in changed.items())
     return True

@@ -7,8 +7,7 @@ from typing import Any
 
 from broker.metadata.mirrors import Mirror, selects
 from broker.mirror.connection import SourceError
-from broker.mirror.following import Plan, refusals
-from broker.mirror.groups import SHARE
+from broker.mirror.following import BROKERS_TOPICS, Plan, refusals
 from broker.mirror.source import Source, Topics
 
 SCHEMAS_TOPIC = "_schemas"
@@ -29,8 +28,9 @@ async def preview(mirror: Mirror, source: Source, topics: Topics, plan: Plan, fr
         notes.append("the disks of this cluster are too small for the copy")
     if SCHEMAS_TOPIC in topics and not selects(mirror.topics, SCHEMAS_TOPIC):
         notes.append(f"--topics leaves out {SCHEMAS_TOPIC}, so the schemas of the source's registry are not copied")
-    groups = [group for _, group in await source.groups()]
-    notes += [f"the progress of share group {group.group_id} is not copied" for group in groups if group.protocol_type == SHARE]
+    if not mirror.topics and (left := sorted(name for name, one in topics.items() if not one.is_internal and selects(BROKERS_TOPICS, name))):
+        notes.append(f"topics about the source's brokers are copied only with --topics: {', '.join(left)}")
+    groups = await source.groups(notes)
     return {
         "name": mirror.name,
         "source_cluster_id": source.cluster_id,
@@ -41,7 +41,7 @@ async def preview(mirror: Mirror, source: Source, topics: Topics, plan: Plan, fr
         "size_bytes": sum(sizes[one.name] for one in plan.topics) if known else None,
         "disk_bytes": disk_bytes if known else None,
         "free_bytes": free_bytes,
-        "groups": sum(group.protocol_type != SHARE for group in groups),
+        "groups": len(groups),
         "acls": len(await source.acls()) if mirror.acls else None,
         "notes": notes,
     }

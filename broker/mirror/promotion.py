@@ -11,15 +11,19 @@ import msgspec
 
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
-from broker.metadata.mirrors import Mirror, selects
+from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.metadata.mirrors import Handover, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, sleep
 from broker.metadata.operations.mirrors import BeginPromotion, is_promoting, topics_of
+from broker.mirror.belongings import Belongings
+from broker.mirror.completeness import Completeness, lost_topics
 from broker.mirror.connection import SourceError
-from broker.mirror.following import follow_acls, follow_topics, make_plan, refusals
-from broker.mirror.groups import SHARE
+from broker.mirror.following import follow_acls, follow_topics, make_plan, refusals, wanted_topics
+from broker.mirror.positions import GroupOffsets, source_groups, still_committing
+from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Leader, Place, Source, leaders_of
-from broker.mirror.status import PartitionStatus, State, partitions_of, texts_of
+from broker.mirror.status import PartitionStatus, State, by_topic, partitions_of, texts_of
 
 GLANCE_MS = 1_000
 """How long the source is watched for writes while the copy is still behind."""
@@ -37,7 +41,10 @@ class PromotionRequest(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct):
-    """Unless `promoted`, try again: `lag` offsets are missing, and `waiting` has other reasons. `groups`: those whose last offsets were taken."""
+    """Unless `promoted`, try again: `lag` offsets are missing, and `waiting` has other reasons. `groups`: those whose last offsets were taken.
+
+    `earlier`: the topics that were promoted before. `missing`: what the source has gained during the promotion.
+    """
 
     topics: list[str] = []
     promoted: bool = False
@@ -45,9 +52,11 @@ class Outcome(msgspec.Struct):
     waiting: list[str] = []
     groups: list[str] = []
     warnings: list[str] = []
+    earlier: list[str] = []
+    missing: list[str] = []
 
 
-def _refuse_if(reasons: Sequence[str], advice: str) -> None:
+def refuse_if(reasons: Sequence[str], advice: str) -> None:
     if reasons:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, f"{'; '.join(reasons[:3])}; {advice}")
 
@@ -66,24 +75,53 @@ class Promotion:
     async def attempt(self) -> Outcome:
         """Raises KafkaError if waiting does not help, and SourceError."""
         request, outcome = self._request, self._outcome
-        if not (request.force or request.dry_run) and (self._copies() or not self._mirror.ended):
-            await self._follow_source()
+        lost = lost_topics(self._context.image(), self._mirror, request.topics)
+        coming = [] if request.force else await self._ask_source()
         copies = self._copies()
-        earlier = [name for name in self._mirror.promoted if selects(request.topics, name)]
-        outcome.topics = sorted({*earlier, *(topic.name for topic in copies)})
+        if request.force:
+            refuse_if([] if copies else list(lost.values()), "nothing is left to promote")
+            outcome.warnings += lost.values()
+        outcome.earlier = [name for name in self._mirror.promoted if selects(request.topics, name) and name not in lost]
+        outcome.topics = sorted({*outcome.earlier, *coming, *(topic.name for topic in copies)})
         if not outcome.topics:
             raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {self._mirror.name} has no such topic")
         partitions = partitions_of(copies, await self._mirrors.reports(self._mirror.name))
-        outcome.warnings = texts_of((one, one.warning) for one in partitions)
+        outcome.warnings += texts_of((one, one.warning) for one in partitions)
         if request.force and copies:
             outcome.warnings += _losses(partitions)
         if request.dry_run or (copies and not request.force and not await self._is_complete(partitions)):
             return outcome
         checked = tuple((topic.topic_id, len(topic.partitions)) for topic in copies)
-        await self._context.controller.submit(BeginPromotion(self._mirror.name, checked, ends=not request.topics), INTERNAL_TIMEOUT_MS)
+        handovers = _handovers(copies, partitions) if is_finalized(self._context.image(), RELEASE_0_3) else {}
+        await self._context.controller.submit(BeginPromotion(self._mirror.name, checked, not request.topics, handovers), INTERNAL_TIMEOUT_MS)
         await self._wait_until_open()
         await self._warn_of_late_writes()
         return outcome
+
+    async def _ask_source(self) -> list[str]:
+        """Check the earlier stages, and collect warnings. Returns the selected topics that are still to be promoted."""
+        context, mirror, request, warnings = self._context, self._mirror, self._request, self._outcome.warnings
+        completeness = Completeness(self._mirrors, mirror, self._source, request.topics)
+        refuse_if(await completeness.of_earlier_stages(not request.ignore_groups), "other topics can be promoted with --topics")
+        if mirror.ended and not self._copies():
+            return []
+        topics = await self._source.topics()
+        wanted = wanted_topics(mirror, context.image(), topics)
+        coming = [name for name in wanted if selects(request.topics, name)]
+        if SCHEMAS_TOPIC in coming:
+            clash = "both registries would give the same ids to different schemas"
+            refuse_if([clash] if coming != wanted else [], f"promote {SCHEMAS_TOPIC} with the last topics")
+            if any(not name.startswith("_") for name in topics.keys() - {*wanted, *mirror.promoted}):
+                warnings.append(f"topics stay in the source, and {clash}; make the source's registry read-only")
+        if not is_finalized(context.image(), RELEASE_0_3):
+            warnings.append("topics that are promoted before kraft-ctl upgrade finalize cannot be reverted")
+        warnings += await Belongings(context, mirror, self._source, request.dry_run).review()
+        if not request.dry_run:
+            await self._follow_source()
+        elif request.ignore_groups:
+            groups = await source_groups(self._source, set(coming))
+            warnings += [f"group {name} still has members in the source" for name, group in groups.items() if group.active]
+        return coming
 
     def _selected(self) -> list[TopicImage]:
         return [topic for topic in topics_of(self._context.image(), self._mirror.name) if selects(self._request.topics, topic.name)]
@@ -94,30 +132,32 @@ class Promotion:
     async def _follow_source(self) -> None:
         """Take the newest topics, partitions, settings and ACLs, and note where the partitions end."""
         context, mirror, source = self._context, self._mirror, self._source
-        _refuse_if(["the mirror is paused"] if mirror.paused else [], f"run kraft-ctl mirror resume {mirror.name}")
+        refuse_if(["the mirror is paused"] if mirror.paused else [], f"run kraft-ctl mirror resume {mirror.name}")
         topics = {name: topic for name, topic in (await source.topics()).items() if selects(self._request.topics, name)}
         refused = await follow_topics(context, mirror, await make_plan(context, mirror, source, topics))
-        _refuse_if(refusals(refused), "the others can be promoted with --topics")
+        refuse_if(refusals(refused), "the others can be promoted with --topics")
         await follow_acls(context, mirror, source)
         names = [topic.name for topic in self._copies()]
-        _refuse_if([f"the source no longer lists topic {name}" for name in names if name not in topics], "delete it here, or keep it with --force")
+        refuse_if([f"the source no longer lists topic {name}" for name in names if name not in topics], "delete it here, or keep it with --force")
         self._leaders = leaders_of(topics[name] for name in names)
         self._ends = await source.offsets(self._leaders, LATEST)
 
     async def _is_complete(self, partitions: Sequence[PartitionStatus]) -> bool:
         outcome = self._outcome
         stopped = texts_of((one, one.reason) for one in partitions if one.state is State.STOPPED)
-        _refuse_if(stopped, "delete the topic here to copy it again, or keep it as it is with --force")
+        refuse_if(stopped, "delete the topic here to copy it again, or keep it as it is with --force")
         behind = [one for one in partitions if one.end_offset != self._ends.get((one.topic, one.partition), -1)]
         outcome.lag = sum(one.lag or 1 for one in behind)
         outcome.waiting = texts_of((one, one.reason) for one in partitions)
         ready = not (behind or outcome.waiting)
+        topics = sorted({one.topic for one in partitions})
+        before = await source_groups(self._source, set(topics)) if ready else {}
         await sleep(self._context.clock, self._request.quiet_ms if ready else GLANCE_MS)
         await self._check_quiet()
         if ready:
             opened = texts_of((one, "a transaction is open in the source") for one in partitions if one.open_transactions)
-            _refuse_if(opened, "wait until it ends or times out, or abort it here with --force")
-            await self._take_groups(sorted({one.topic for one in partitions}))
+            refuse_if(opened, "wait until it ends or times out, or abort it here with --force")
+            await self._take_groups(topics, before)
             await self._check_quiet()
         return ready and not outcome.waiting
 
@@ -126,21 +166,18 @@ class Promotion:
         return sorted({place[0] for place, end in ends.items() if end != self._ends[place]})
 
     async def _check_quiet(self) -> None:
-        _refuse_if([f"topic {name} is still written to in the source" for name in await self._written()], "stop the producers first")
+        refuse_if([f"topic {name} is still written to in the source" for name in await self._written()], "stop the producers first")
 
-    async def _take_groups(self, topics: Sequence[str]) -> None:
+    async def _take_groups(self, topics: Sequence[str], before: Mapping[str, GroupOffsets]) -> None:
         outcome = self._outcome
         reports = await self._mirrors.copy_last_offsets(self._mirror.name, topics)
         busy = [f"group {group} still has members in the source" for report in reports for group in report.active]
         busy += [f"group {group} has members here, and is behind the source" for report in reports for group in report.running]
+        after = await source_groups(self._source, set(topics))
+        busy += [f"group {group} still commits offsets in the source" for group in still_committing(before, after)]
         if not self._request.ignore_groups:
-            _refuse_if(sorted(busy), "stop the consumers first, or accept records that are read twice with --ignore-groups")
+            refuse_if(sorted(busy), "stop the consumers first, or accept records that are read twice with --ignore-groups")
         outcome.warnings += sorted(busy)
-        outcome.warnings += [
-            f"share group {group.group_id} is not copied, and would skip its backlog here; drain it in the source, or set share.auto.offset.reset"
-            for _, group in await self._source.groups()
-            if group.protocol_type == SHARE
-        ]
         failed = {group: reason for report in reports for group, reason in report.failed.items()}
         left = {group for report in reports for group in report.listed}.difference(*(report.done for report in reports))
         reasons = dict.fromkeys(sorted(left), "it has no coordinator here") | failed
@@ -162,6 +199,13 @@ class Promotion:
         except SourceError as error:
             late = [f"writes to the source during the promotion cannot be ruled out: {error}"]
         self._outcome.warnings += late
+        self._outcome.missing = late
+
+
+def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus]) -> dict[str, Handover]:
+    """A forced promotion may copy a little more than these ends. A revert finds such records on both sides, and passes over them."""
+    ends = {name: tuple(one.end_offset or 0 for one in found) for name, found in by_topic(partitions).items()}
+    return {topic.name: Handover(topic.topic_id, topic.origin.source_id, ends[topic.name]) for topic in copies if topic.origin is not None}
 
 
 def _losses(partitions: Sequence[PartitionStatus]) -> list[str]:

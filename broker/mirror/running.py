@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from broker.errors import KafkaError
 from broker.metadata.image import TopicImage
 from broker.metadata.mirrors import Mirror
+from broker.mirror.belongings import Belongings
 from broker.mirror.connection import SourceError
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import Copy
@@ -102,6 +103,8 @@ class RunningMirror:
             return []
         refused = await follow_topics(context, mirror, await make_plan(context, mirror, self.source, await self.source.topics()))
         await follow_acls(context, mirror, self.source)
+        if not mirror.promoted:
+            await Belongings(context, mirror, self.source).copy()  # `promote` shows the notes
         return refusals(refused)
 
     async def _copy_groups(self) -> list[str]:

@@ -8,7 +8,8 @@ from typing import TypeVar
 
 import msgspec
 
-from broker.errors import KafkaError
+from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.mirrors import EndPromotion, find_mirror, is_promoting
@@ -16,6 +17,8 @@ from broker.mirror.comparing import Comparison, compare
 from broker.mirror.connection import SourceError
 from broker.mirror.context import MirrorContext
 from broker.mirror.groups import GroupsReport
+from broker.mirror.positions import GroupOffsets, OwnGroups, own_groups
+from broker.mirror.returning import Returned, Returning, ReturnRequest
 from broker.mirror.running import Repeated, RunningMirror
 from broker.mirror.source import Source
 from broker.mirror.status import NodeReport, PartitionStatus, State
@@ -24,6 +27,7 @@ from broker.partition.partition import Partition
 from wal.entry import GroupId
 
 METHOD_REPORT, METHOD_PROMOTED, METHOD_GROUPS, METHOD_COMPARE = "mirror.report", "mirror.promoted", "mirror.groups", "mirror.compare"
+METHOD_OFFSETS, METHOD_CLOSED, METHOD_RETURN = "mirror.offsets", "mirror.closed", "mirror.return"
 QUICK_MS, SLOW_MS = 3_000, 45_000
 
 _Answer = TypeVar("_Answer")
@@ -43,6 +47,9 @@ class Mirrors:
             METHOD_PROMOTED: self._serve_promoted,
             METHOD_GROUPS: self._serve_groups,
             METHOD_COMPARE: self._serve_compare,
+            METHOD_OFFSETS: self._serve_offsets,
+            METHOD_CLOSED: self._serve_closed,
+            METHOD_RETURN: self._serve_return,
         }
         for name, method in self._methods.items():
             context.links.serve(name, method)
@@ -53,7 +60,7 @@ class Mirrors:
         copies: dict[str, list[TopicImage]] = {}
         self._promoting = []
         for topic in new.topics.values():
-            if topic.origin is not None:
+            if topic.origin is not None and (is_promoting(new, topic) or not topic.origin.closed):
                 (self._promoting if is_promoting(new, topic) else copies.setdefault(topic.origin.mirror, [])).append(topic)
         wanted = {name: mirror for name, mirror in new.mirrors.items() if not mirror.ended or name in copies}
         for name, running in list(self.running.items()):
@@ -103,6 +110,23 @@ class Mirrors:
         answers = await self._ask_all(METHOD_COMPARE, (name, group, offset), list[Comparison], SLOW_MS)
         return next((found[0] for found in answers if found), Comparison(offset, offset, error="the partition has no leader here"))
 
+    async def group_offsets(self, topics: Sequence[str]) -> dict[str, GroupOffsets]:
+        """The groups of this cluster with offsets in these topics. Raises KafkaError unless all coordinators answer."""
+        answers = await self._ask_all(METHOD_OFFSETS, topics, OwnGroups, SLOW_MS)
+        topic = self.context.image().topics.get(GROUPS_TOPIC)
+        if topic is not None and sum(one.shards for one in answers) != len(topic.partitions):
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "a coordinator of groups here does not answer, or runs an older version")
+        return {name: group for one in answers for name, group in one.groups.items()}
+
+    async def closed_ends(self) -> dict[bytes, int]:
+        """The ends of the partitions whose leaders refuse writes, and have no write or transaction under way."""
+        return {group: end for ends in await self._ask_all(METHOD_CLOSED, None, dict[bytes, int], QUICK_MS) for group, end in ends.items()}
+
+    async def return_records(self, request: ReturnRequest) -> Returned:
+        """The partition's leader appends the next part of it to the source."""
+        answers = await self._ask_all(METHOD_RETURN, request, list[Returned], SLOW_MS)
+        return next((found[0] for found in answers if found), Returned(request.cursor, error="the partition has no leader here"))
+
     async def _ask_all(self, method: str, question: object, kind: type[_Answer], timeout_ms: int) -> list[_Answer]:
         async def ask(node: int) -> bytes | None:
             if node == self.context.node_id:
@@ -139,7 +163,27 @@ class Mirrors:
         if partition is None or not partition.leadership()[1]:
             return _encode([])
         try:
-            with Source(find_mirror(self.context.image(), name)) as source:
-                return _encode([await compare(source, partition, offset, self.context.clock)])
+            mirror = find_mirror(self.context.image(), name)
+            handover = mirror.handovers.get(partition.topic) if partition.topic in mirror.promoted else None
+            with Source(mirror) as source:
+                return _encode([await compare(source, partition, offset, self.context.clock, handover)])
         except (SourceError, KafkaError) as error:
             return _encode([Comparison(offset, offset, error=str(error))])
+
+    async def _serve_offsets(self, _sender: int, payload: bytes) -> bytes:
+        try:
+            return _encode(await own_groups(self.context, set(_decode(payload, type=list[str]))))
+        except KafkaError:
+            return _encode(OwnGroups(0, {}))  # the asking node reports the missing shards
+
+    async def _serve_closed(self, _sender: int, _payload: bytes) -> bytes:
+        closed = [one for one in self.context.partitions.values() if one.config.closed and one.leadership()[1]]
+        return _encode({one.group_id: one.high_watermark for one in closed if one.last_stable_offset == one.group.log.next_offset})
+
+    async def _serve_return(self, _sender: int, payload: bytes) -> bytes:
+        request = _decode(payload, type=ReturnRequest)
+        partition, mirror = self.context.partitions.get(GroupId(request.group)), self.context.image().mirrors.get(request.mirror)
+        if mirror is None or partition is None or not partition.leadership()[1]:
+            return _encode([])
+        with Source(mirror) as source:
+            return _encode([await Returning(source, partition, request).run(self.context.clock)])

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from broker.errors import KafkaError
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.mirror.source import Settings
+from broker.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, TOPIC_SETTINGS, topic_default, validate_topic_config
 from broker.settings.definition import format_value
 
@@ -20,7 +21,7 @@ def settings_of_copy(described: Settings, defaults: Mapping[str, object], replic
     A default of the source becomes a setting of the topic if ours is another: otherwise our retention could delete what the source keeps.
     """
     settings, differences = {}, []
-    for one in sorted(described, key=lambda one: one.name):
+    for one in sorted(_with_current_names(described), key=lambda one: one.name):
         name, text = one.name, one.value
         definition = TOPIC_SETTINGS.get(name)
         if text is None or name in LOCAL_SETTINGS:
@@ -41,6 +42,16 @@ def settings_of_copy(described: Settings, defaults: Mapping[str, object], replic
         if value != definition.default_value and not definition.acts and one.config_source != NOT_SET:
             differences.append(f"{name}={text} has no effect here")
     return settings, differences
+
+
+def _with_current_names(described: Settings) -> Settings:
+    """Before Kafka 4.0, one setting limits timestamps in both directions, unless its successors are set."""
+    found = {one.name: one for one in described}
+    if (old := found.pop("message.timestamp.difference.max.ms", None)) is not None:
+        for name in ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"):
+            if name not in found or found[name].config_source == NOT_SET:
+                found[name] = DescribeConfigsResourceResult(name=name, value=old.value, config_source=old.config_source)
+    return list(found.values())
 
 
 def _within_limits(name: str, text: str, replicas: int, differences: list[str]) -> str:

@@ -270,6 +270,8 @@ class Appender:
         group = self.group
         if not (self.leading and group.serving):
             return NOT_LEADER
+        if self.config.closed:
+            return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "kraft-ctl mirror revert has closed the topic; write to the source"))
         if self.config.mirror and self.copy_state.phase != PROMOTED:
             text = f"the topic is a read-only copy of another cluster; write there, or open it with: kraft-ctl mirror promote {self.config.mirror}"
             return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, text))
@@ -463,7 +465,7 @@ class Appender:
         if not (self.leading and self.group.serving):
             done(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)
             return
-        if self.config.mirror and self.copy_state.phase != PROMOTED:
+        if self.config.closed or (self.config.mirror and self.copy_state.phase != PROMOTED):
             done(ErrorCode.POLICY_VIOLATION, -1)  # the log start follows the source, for retention too
             return
         if offset == -1:

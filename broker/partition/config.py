@@ -53,6 +53,7 @@ class TopicConfig:
     throttled_followers: frozenset[str] = frozenset()
     max_record_bytes: int = ANY_RECORD_BYTES  # decompressed, in a compressed batch
     mirror: str = ""
+    closed: bool = False  # by the revert of a mirror
 
     @staticmethod
     def parse(configs: Mapping[str, str], defaults: Mapping[str, object] | None = None, file_bytes_max: int = _INT_MAX) -> TopicConfig:

@@ -299,6 +299,8 @@ class Replicas:
             if len(self._configs) >= CONFIGS_KEPT:
                 self._configs.clear()
             self._configs[key] = self.topic_config(topic.configs)
+        if topic.origin is not None and topic.origin.closed:
+            return replace(self._configs[key], closed=True)
         return self._configs[key] if topic.origin is None else replace(self._configs[key], mirror=topic.origin.mirror)
 
     def _configure(self, topic: TopicImage) -> None:

@@ -27,13 +27,14 @@ def create(
     command_config: ConfigFlag = None,
     replicas: Annotated[int | None, typer.Option("--replicas", min=1, help="Replicas of each copy.", show_default="as in the source")] = None,
     acls: Annotated[bool, typer.Option("--acls", help="Also copy all ACLs.")] = False,
+    quotas: Annotated[bool, typer.Option("--quotas", help="Also copy all quotas.")] = False,
     throttle: ThrottleFlag = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show sizes, and what would behave differently here.")] = False,
 ) -> Answer:
     """Begin to copy topics, their settings and the offsets of groups. The source is only read."""
     from cli.ctl import mirroring
 
-    fields = mirroring.fields_of(source, topics, command_config, throttle)
+    fields = mirroring.fields_of(source, topics, command_config, throttle) | ({"quotas": True} if quotas else {})
     return mirroring.created(
         session.admin().post("/admin/mirrors", {"name": name, **fields, "replicas": replicas or 0, "acls": acls, "dry_run": dry_run})
     )
@@ -49,18 +50,18 @@ def list_mirrors(session: Session) -> Answer:
 
 @command(app, "status", ADMIN_READ)
 def status(session: Session, name: Name, partitions: Annotated[bool, typer.Option("--partitions", help="Show each partition.")] = False) -> Answer:
-    """Show how much is missing, and what keeps a mirror from copying. Exits with 1 if a partition has stopped."""
+    """Show how much is missing, and what keeps a mirror from copying. Exits with 1 unless all is here."""
     from cli.ctl import mirroring
 
-    return mirroring.status(session.admin(), name, partitions)
+    return mirroring.status(session.admin(session.timeout_s + mirroring.CHECK_S), name, partitions)
 
 
 @command(app, "verify", ADMIN_CHANGE)
 def verify(session: Session, name: Name, topics: TopicsFlag = None) -> Answer:
-    """Read both sides, and compare every record. Exits with 1 if they differ."""
+    """Read both sides, and compare every record. Exits with 1 if they differ, or if something is missing."""
     from cli.ctl import mirroring
 
-    return mirroring.verify(session.admin(), name, topics or "")
+    return mirroring.verify(session.admin(session.timeout_s + mirroring.CHECK_S), name, topics or "")
 
 
 @command(app, "promote", ADMIN_CHANGE)
@@ -73,10 +74,26 @@ def promote(
     force: Annotated[bool, typer.Option("--force", help="The source is lost: keep what is here, and abort open transactions.")] = False,
     yes: YesFlag = False,
 ) -> Answer:
-    """Wait until nothing is missing, take the last offsets of groups, and open the topics for writes. It cannot be undone."""
+    """Wait until nothing is missing, take the last offsets of groups, and open the topics for writes."""
     from cli.ctl import mirroring
 
     return mirroring.promote(session, {"name": name, "topics": topics or "", "ignore_groups": ignore_groups, "force": force}, quiet_for, yes)
+
+
+@command(app, "revert", ADMIN_CHANGE)
+def revert(
+    session: Session,
+    name: Name,
+    topics: TopicsFlag = None,
+    quiet_for: Annotated[str, typer.Option("--quiet-for", metavar="TIME", help="How long no group must commit here.")] = "3s",
+    keep_diverged: Annotated[bool, typer.Option("--keep-diverged", help="Append behind records that only the source has.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Give up an unfinished revert, and open the topics here again.")] = False,
+    yes: YesFlag = False,
+) -> Answer:
+    """Close promoted topics here, append their new records to the source, and set the groups there. Repeat it to resume."""
+    from cli.ctl import mirroring
+
+    return mirroring.revert(session, {"name": name, "topics": topics or "", "keep_diverged": keep_diverged, "cancel": cancel}, quiet_for, yes)
 
 
 @command(app, "pause", ADMIN_CHANGE)
@@ -100,6 +117,7 @@ def alter(
     command_config: ConfigFlag = None,
     throttle: ThrottleFlag = None,
     acls: Annotated[bool | None, typer.Option("--acls/--no-acls", help="Begin or end to follow ACLs. Copied ones stay.")] = None,
+    quotas: Annotated[bool | None, typer.Option("--quotas/--no-quotas", help="Begin or end to copy quotas.")] = None,
 ) -> Answer:
     """Change the throttle, the pattern for new topics, or the addresses and the login of the source."""
     from cli.ctl import mirroring
@@ -107,8 +125,10 @@ def alter(
     fields = mirroring.fields_of(source, topics, command_config, throttle)
     if acls is not None:
         fields["acls"] = acls
+    if quotas is not None:
+        fields["quotas"] = quotas
     if not fields:
-        raise usage("nothing to change; add --throttle, --topics, --acls, --no-acls, --from or --command-config")
+        raise usage("nothing to change; add --throttle, --topics, --acls, --no-acls, --quotas, --from or --command-config")
     return Answer(session.admin().post("/admin/mirrors/change", {"name": name, **fields}), [f"changed mirror {name}"])
 
 

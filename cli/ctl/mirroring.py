@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -26,6 +25,8 @@ from client.values.size import read_size
 from raft.address import join_address
 
 Json = Mapping[str, Any]
+CHECK_S = 20
+"""A node may need this long to ask the source, and to wait for what is on its way."""
 _LAG = {"state": "STATE", "lag": "LAG", "lag_s": "BEHIND (s)"}
 
 
@@ -81,7 +82,7 @@ def listed(admin: Admin) -> Answer:
 
 
 def _status(admin: Admin, name: str) -> Any:
-    return admin.get(f"/admin/mirrors/status?{urlencode({'name': name}, errors='replace')}")
+    return admin.get(f"/admin/mirrors/status?{urlencode({'name': name, 'check': 'true'}, errors='replace')}")
 
 
 def status(admin: Admin, name: str, partitions: bool) -> Answer:
@@ -96,24 +97,55 @@ def status(admin: Admin, name: str, partitions: bool) -> Answer:
     if found["promoted_topics"]:
         lines.append(f"promoted: {', '.join(found['promoted_topics'])}")
     lines += _marked("problem", found["problems"]) + _marked("warning", found["warnings"])
-    return Answer(found, lines, Exit.FAILED if found["state"] == "stopped" else Exit.OK)
+    lines += _marked("not complete", found.get("missing", ()))
+    return Answer(found, lines, Exit.FAILED if found.get("missing") or found["state"] == "stopped" else Exit.OK)
 
 
 def promote(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer:
+    attempt = _attempts(session, "/admin/mirrors/promote", request, quiet_for)
+    plan = _show_plan(attempt)
+    new = set(plan["topics"]).difference(plan.get("earlier", ()))
+    session.confirm(f"Stop copying {counted(len(new), 'topic')}, and allow writes here?", yes)
+    found = _until("promoted", attempt, session.timeout_s)
+    lines = _new_warnings(plan, found)
+    lines += [f"took the last offsets of {counted(len(found['groups']), 'group')}"] if found["groups"] else []
+    lines += [] if new else ["all these topics were promoted before"]
+    return Answer(found, [*lines, f"open for writes: {', '.join(found['topics'])}"], Exit.FAILED if found.get("missing") else Exit.OK)
+
+
+def revert(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer:
+    attempt = _attempts(session, "/admin/mirrors/revert", request, quiet_for)
+    plan = _show_plan(attempt)
+    names = ", ".join(plan["topics"])
+    question = f"Close {names} here, and write up to {counted(plan['lag'], 'record')} and the offsets of groups to the source?"
+    session.confirm(f"Open {names} here again? The source keeps what it has got." if request["cancel"] else question, yes)
+    found = _until("done", attempt, session.timeout_s)
+    if request["cancel"]:
+        return Answer(found, [f"open for writes: {names}"])
+    counts = f"the source has got {counted(found['records'], 'record')}, and the offsets of {counted(len(found['groups']), 'group')}"
+    return Answer(found, [*_new_warnings(plan, found), counts, f"back in the source: {names}"])
+
+
+def _attempts(session: Session, path: str, request: Json, quiet_for: str) -> Callable[..., Json]:
     with reading("--quiet-for"):
-        request = {**request, "quiet_ms": read_duration_ms(quiet_for, 1000)}
-    admin = session.admin(session.timeout_s + request["quiet_ms"] / 1000)
-    if not yes:
-        plan = admin.post("/admin/mirrors/promote", {**request, "dry_run": True})
-        for line in _marked("warning", plan["warnings"]):
-            print(line, file=sys.stderr)
-        session.confirm(f"Stop copying {counted(len(plan['topics']), 'topic')} for good, and allow writes here?", yes)
-    found = _until_promoted(lambda: admin.post("/admin/mirrors/promote", request), session.timeout_s)
-    groups = [f"took the last offsets of {counted(len(found['groups']), 'group')}"] if found["groups"] else []
-    return Answer(found, [*_marked("warning", found["warnings"]), *groups, f"open for writes: {', '.join(found['topics'])}"])
+        quiet_ms = read_duration_ms(quiet_for, 1000)
+    admin = session.admin(session.timeout_s + CHECK_S + quiet_ms / 1000)
+    return lambda **more: admin.post(path, {**request, "quiet_ms": quiet_ms, **more})
 
 
-def _until_promoted(attempt: Callable[[], Json], patience_s: float) -> Json:
+def _show_plan(attempt: Callable[..., Json]) -> Json:
+    """Print the warnings before anything changes."""
+    plan = attempt(dry_run=True)
+    for line in _marked("warning", plan["warnings"]):
+        print(line, file=sys.stderr)
+    return plan
+
+
+def _new_warnings(plan: Json, found: Json) -> list[str]:
+    return _marked("warning", (text for text in found["warnings"] if text not in plan["warnings"]))
+
+
+def _until(done: str, attempt: Callable[[], Json], patience_s: float) -> Json:
     """Gives up after `patience_s` without progress."""
     total, lag, moved_s = 1, -1, time.monotonic()
     warnings: dict[str, None] = {}
@@ -121,25 +153,22 @@ def _until_promoted(attempt: Callable[[], Json], patience_s: float) -> Json:
         while True:
             found = attempt()
             warnings.update(dict.fromkeys(found["warnings"]))
-            if found["promoted"]:
+            if found[done]:
                 return {**found, "warnings": list(warnings)}
             if found["lag"] != lag:
                 total, lag, moved_s = max(total, found["lag"]), found["lag"], time.monotonic()
             elif time.monotonic() - moved_s > patience_s:
                 reasons = "; ".join([*(found["waiting"][:3] or [f"{counted(lag, 'offset')} missing"]), *warnings])
-                raise CommandError(Exit.FAILED, f"no progress for {patience_s:g} s: {cell(reasons)}. See kraft-ctl mirror status, and promote again")
+                raise CommandError(Exit.FAILED, f"no progress for {patience_s:g} s: {cell(reasons)}. See kraft-ctl mirror status, and try again")
             show(total - lag, total)
 
 
 def verify(admin: Admin, name: str, pattern: str) -> Answer:
-    found = _status(admin, name)
-    promoted = set(found["promoted_topics"])
-    try:
-        names = {topic for topic in (*promoted, *(one["topic"] for one in found["topics"])) if selects(pattern, topic)}
-    except re.error as error:
-        raise usage(f"--topics is no regular expression: {error}") from None
+    found = admin.post("/admin/mirrors/check", {"name": name, "topics": pattern}) if pattern else _status(admin, name)
+    promoted, absent = set(found["promoted_topics"]), found.get("missing", [])
+    names = {topic for topic in (*promoted, *(one["topic"] for one in found["topics"])) if selects(pattern, topic)}
     places = sorted((one["topic"], one["partition"]) for one in admin.get("/admin/cluster/partitions") if one["topic"] in names)
-    if not places:
+    if not places and not absent:
         raise CommandError(Exit.NOT_FOUND, f"mirror {name} has no such topic; see kraft-ctl mirror status {name}")
     rows = []
     with progress_bar("comparing", "partitions") as show:
@@ -154,7 +183,9 @@ def verify(admin: Admin, name: str, pattern: str) -> Answer:
     lines = [f"equal: {counted(records, 'record')} in {counted(len(rows), 'partition')}"]
     lines += [f"on one side only, in compacted topics: {counted(compacted, 'record')}"] if compacted else []
     lines += [f"not copied: {counted(missing, 'offset')}"] if missing else []
-    return Answer({"equal": not problems, "partitions": rows}, lines + _marked("problem", problems), Exit.FAILED if problems else Exit.OK)
+    lines += _marked("problem", problems) + _marked("not complete", absent)
+    equal = not (problems or absent)
+    return Answer({"equal": equal, "missing": absent, "partitions": rows}, lines, Exit.OK if equal else Exit.FAILED)
 
 
 def _compare(admin: Admin, name: str, topic: str, partition: int) -> dict[str, Any]:

@@ -5,11 +5,12 @@ Uses the admin API, so the first user can be made, and a lost password replaced,
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from cli.ctl.command import ADMIN_CHANGE, Answer, Session, command
+from cli.ctl.command import ADMIN_CHANGE, Answer, Session, command, usage
 from cli.ctl.output import table
 
 app = typer.Typer(help="Manage the users that can log in.", rich_markup_mode=None, no_args_is_help=True)
@@ -35,6 +36,36 @@ def create(session: Session, name: Name) -> Answer:
     return Answer(_send(session, name, replace=False), [f"created user {name}"])
 
 
+@command(app, "import", ADMIN_CHANGE)
+def import_users(session: Session, file: Annotated[str, typer.Argument(help="Has one NAME=PASSWORD on each line.", show_default=False)]) -> Answer:
+    """Create the users of a file. Users that exist keep their passwords."""
+    passwords = _read_passwords(file)
+    kept = sorted(passwords.keys() & {row["name"] for row in session.admin().get("/admin/users")})
+    created = sorted(passwords.keys() - kept)
+    for name in created:
+        _send(session, name, replace=False, password=passwords[name])
+    lines = [f"created user {name}" for name in created] + [f"user {name} exists, and keeps its password" for name in kept]
+    return Answer({"created": created, "kept": kept}, lines)
+
+
+def _read_passwords(file: str) -> dict[str, str]:
+    """All that follows the first "=" is the password, including spaces."""
+    try:
+        lines = Path(file).expanduser().read_text(encoding="utf-8-sig").split("\n")
+    except (OSError, UnicodeError) as error:
+        raise usage(f"{file} cannot be read: {error.strerror if isinstance(error, OSError) else 'it is not UTF-8'}") from None
+    passwords: dict[str, str] = {}
+    for number, line in enumerate(lines, 1):
+        if line.strip() and not line.startswith("#"):
+            name, _, password = line.partition("=")
+            if not (name and password) or name != name.strip() or name in passwords:
+                raise usage(f"line {number} of {file} must be NAME=PASSWORD, with a new name and no spaces around it")
+            passwords[name] = password
+    if not passwords:
+        raise usage(f"{file} has no users; write one NAME=PASSWORD on each line")
+    return passwords
+
+
 @command(app, "set-password", ADMIN_CHANGE)
 def set_password(session: Session, name: Name) -> Answer:
     """Give a user a new password.
@@ -51,7 +82,7 @@ def delete(session: Session, name: Name, yes: Annotated[bool, typer.Option("--ye
     return Answer(session.admin().post("/admin/users/delete", {"name": name}), [f"deleted user {name}"])
 
 
-def _send(session: Session, name: str, replace: bool) -> Any:
+def _send(session: Session, name: str, replace: bool, password: str = "") -> Any:
     """Send the keys that are made from the password. The password itself stays here."""
     import secrets
     from base64 import b64encode
@@ -59,7 +90,7 @@ def _send(session: Session, name: str, replace: bool) -> Any:
     from broker.security.credentials import HASHES, SALT_BYTES, new_credential
     from cli.ctl.access import new_password
 
-    password = new_password(name)
+    password = password or new_password(name)
     credentials = []
     for mechanism in HASHES:
         made = new_credential(mechanism, password, secrets.token_bytes(SALT_BYTES))

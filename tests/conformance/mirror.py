@@ -1,6 +1,7 @@
 """Moves from a real Apache Kafka under load, with kill -9 on both sides: `make conformance SUITE=mirror`. Needs `java` and `mvn`.
 
 Every record must be equal at its offset, and a Java and a librdkafka group must continue with nothing lost or read twice.
+Before that, the page about moving is run against one broker.
 `tests/integration/test_mirror_move.py` makes the same move between two Chronik clusters.
 """
 
@@ -13,6 +14,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -29,6 +31,7 @@ from benchmarks.systems.base import RECONNECTING, wait_until
 from client import topics
 from client.client import Client, parse_servers
 from client.groups import committed as committed_offsets
+from tests.conformance.moving_page import run_page
 from tests.processes import ROOT, ProcessCluster
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "500", "min.cleanable.dirty.ratio": "0.01"}
@@ -80,11 +83,12 @@ class Load:
             self.round()
 
 
-def read_all(bootstrap, isolation):
+def read_all(bootstrap, isolation, places=()):
     """Every record, by (topic, partition, offset)."""
     own = {"group.id": "check", "enable.auto.commit": False, "enable.partition.eof": True, "isolation.level": isolation, "check.crcs": True}
+    own["fetch.wait.max.ms"] = 20
     consumer = Consumer({"bootstrap.servers": bootstrap, **own, **RECONNECTING})
-    left, found = {(topic, number) for topic in TOPICS for number in range(2)}, {}
+    left, found = set(places) or {(topic, number) for topic in TOPICS for number in range(2)}, {}
     consumer.assign([TopicPartition(*place, OFFSET_BEGINNING) for place in left])
     while left:
         one = consumer.poll(PATIENCE_S)
@@ -239,24 +243,36 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--brokers", type=int, default=3, choices=(1, 3), help="of Apache Kafka")
     parser.add_argument("--jars", type=Path, default=jars.JARS, help=f"folder with the jars of another Kafka than {jars.VERSION}")
+    parser.add_argument("--only", choices=("page", "load"), help="the page needs Kafka 4.2 or later")
     arguments = parser.parse_args()
     jars.JARS = arguments.jars
     if jars.missing():
         print(f"skipped: {jars.missing()}")
         return
+    kafka.HEAP, kafka.COLLECTOR = ("-Xmx512m",), SMALL_JVM
+    if arguments.only != "load":
+        with apache_kafka(1) as (source, directory), chronik(directory / "chronik", 1) as target:
+            run_page(source.bootstrap, target, directory)
+        print("passed: the page's application moved in two stages, back, and in again, and read every record once")
+    if arguments.only != "page":
+        with apache_kafka(arguments.brokers) as (source, directory), chronik(directory / "chronik", 3) as target:
+            records = move(source.bootstrap, source.nodes, partial(source.restart, 1), target, (librdkafka_group, java_group))
+        print(f"passed: {records} records compared; both groups continued with nothing lost or read twice")
+
+
+@contextmanager
+def apache_kafka(brokers):
     children = Children()
     children.guard()
-    kafka.HEAP, kafka.COLLECTOR = ("-Xmx512m",), SMALL_JVM
     source = kafka.Kafka(children)
-    source.nodes, source.settings = arguments.brokers, settings_for(arguments.brokers) | SETTINGS
+    shares = {f"share.coordinator.state.topic.{name}": "1" for name in ("num.partitions", "replication.factor", "min.isr")}
+    source.nodes, source.settings = brokers, settings_for(brokers) | SETTINGS | shares
     with TemporaryDirectory() as directory:
         try:
             source.start(Path(directory, "kafka"))
-            with chronik(Path(directory, "chronik"), 3) as target:
-                records = move(source.bootstrap, source.nodes, partial(source.restart, 1), target, (librdkafka_group, java_group))
+            yield source, Path(directory)
         finally:
             children.stop_all()
-    print(f"passed: {records} records compared; both groups continued with nothing lost or read twice")
 
 
 if __name__ == "__main__":

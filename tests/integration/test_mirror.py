@@ -6,12 +6,15 @@ import json
 import pytest
 from typer.testing import CliRunner
 
+from broker.security.quotas import entity_of
 from cli.ctl.app import app
+from client import quotas
+from client.client import Client, parse_servers
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.conformance.mirror import chronik
-from tests.integration.pages import Runner
+from tests.conformance.moving_page import run_page
 from tests.issuer import LocalIssuer
-from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
 PASSWORD = "a very secret word"
@@ -26,27 +29,48 @@ def ctl(cluster, line, stdin=None, code=0, **variables):
 
 
 def test_the_page_about_moving(tmp_path, request):
-    class Moving(Runner):
-        def _addresses(self):
-            return [*super()._addresses(), ("kafka1:9092", source.bootstrap)]
-
-    def write(expected, code):
-        assert expected in ctl(target, "produce orders --partition 0", "mocha\n", code)
-
     with chronik(tmp_path / "old", 1) as source, chronik(tmp_path / "new", 1) as target:
-        ctl(source, "topic create orders --partitions 3 --config unclean.leader.election.enable=true")
-        ctl(source, "topic create _schemas --config cleanup.policy=compact")
-        ctl(source, "produce orders --partition 0", "espresso\nlatte\ncortado\n")
-        ctl(source, "group reset billing --topic orders --to-offset 2")
-        scenes = {"a write is refused": lambda _: write("read-only copy", 1), "a producer continues": lambda _: write("from offset 3", 0)}
-        Moving(target, tmp_path, scenes, request.config.getoption("--rewrite-golden", default=False)).run(
-            ROOT / "docs" / "guides" / "moving-from-kafka.md"
-        )
+        run_page(source.bootstrap, target, tmp_path, request.config.getoption("--rewrite-golden", default=False))
         assert "the source is this cluster" in ctl(target, f"mirror create self --from {target.bootstrap}", code=2)
         assert "another topic of that name" in ctl(target, f"mirror create again --from {source.bootstrap} --dry-run")
         assert "no regular expression" in ctl(target, f"mirror create again --from {source.bootstrap} --topics *", code=2)
         assert "there is no mirror old" in ctl(target, "mirror status old", code=4)
         assert target.surprises() == []
+
+
+@pytest.mark.long
+def test_users_quotas_schemas_and_a_cancelled_revert(tmp_path):
+    with chronik(tmp_path / "old", 1) as source, chronik(tmp_path / "new", 1) as target:
+        for line in ("topic create orders", "topic create _schemas", "user create ann"):
+            ctl(source, line, PASSWORD)
+        quota = entity_of([("user", "ann")]), {"producer_byte_rate": 1e6}
+        with Client(parse_servers(source.bootstrap), 60) as client:
+            quotas.change(client, *quota)
+        notes = ctl(target, f"mirror create old --from {source.bootstrap}")
+        assert "only with --quotas" in notes and "user import: ann" in notes
+        users = tmp_path / "users"
+        users.write_text(f"ann={PASSWORD}\n{PASSWORD}\n")
+        assert "line 2" in ctl(target, f"user import {users}", code=2)
+        users.write_text(f"# the shop\r\nann={PASSWORD}=\r\n")
+        assert "created user ann" in ctl(target, f"user import {users}") and "exists" in ctl(target, f"user import {users}")
+        ctl(target, "mirror alter old --quotas")
+        assert "with the last topics" in ctl(target, "mirror promote old --topics _schemas --yes", code=1)
+        assert "warning" not in ctl(target, "mirror promote old --yes --quiet-for 1ms")
+        with Client(parse_servers(target.bootstrap), 60) as client:
+            assert quotas.find(client) == dict([quota])
+        assert "copies nothing more" in ctl(target, "mirror alter old --topics more", code=1)
+        assert "with the first topics" in ctl(target, "mirror revert old --topics orders --yes", code=1)
+
+        ctl(target, "produce orders", "x" * 2000, USER="ann", PASSWORD=f"{PASSWORD}=")
+        ctl(source, "config set topic orders max.message.bytes=1000")
+        assert "MESSAGE_TOO_LARGE" in ctl(target, "mirror revert old --yes --quiet-for 1ms --timeout 3", code=1)
+        assert "has closed the topic" in ctl(target, "produce orders", "more", code=1)
+        assert "unfinished" in ctl(target, "mirror delete old --delete-topics --yes", code=1)
+        ctl(target, "mirror revert old --cancel --yes")
+        ctl(target, "produce orders", "more")
+        ctl(source, "config set topic orders max.message.bytes=100000")
+        assert "has got 2 records" in ctl(target, "mirror revert old --yes --quiet-for 1ms")
+        assert ctl(source, "consume orders").split() == ["x" * 2000, "more"] and target.surprises() == []
 
 
 @pytest.fixture
@@ -78,7 +102,7 @@ def test_a_source_with_tls_logins_and_acls(tmp_path, issuer):
         return f"--command-config {tmp_path / 'client.properties'}"
 
     def ends():
-        return [one["end_offset"] for one in json.loads(ctl(target, "mirror status old --format json"))["partitions"]]
+        return [one["end_offset"] for one in json.loads(target.nodes[1].get("/admin/mirrors/status?name=old")[1])["partitions"]]
 
     with ProcessCluster(tmp_path / "old", 1, environment) as source, chronik(tmp_path / "new", 1) as target:
         ctl(source, "user create ann", PASSWORD)

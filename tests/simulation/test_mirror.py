@@ -322,11 +322,65 @@ def test_promotion_refuses_while_the_source_is_used(move):
     move.wait(lambda: move.promote(ignore_groups=True)["promoted"])
 
 
-def test_a_promotion_warns_of_share_groups(move):
+def test_a_share_group_that_cannot_be_read_prevents_the_promotion(move):
     move.source.group_protocol = "share"
+    assert "DescribeShareGroupOffsets" in move.promote()["error"]
+
+
+def test_a_consumer_without_membership_is_noticed_before_and_after_the_promotion(move):
+    log = move.source.logs[0]
+    for offset in range(1, 15):
+        move.scheduler.at(offset * 300_000, lambda offset=offset: setattr(log, "committed", offset))
+    assert "group readers still commits" in move.promote()["error"]
+    move.run_for(5)
+    assert move.promote()["promoted"] and move.ask("checked_status", "old", "")["complete"]
+    log.committed = 15
+    (missing,) = move.ask("checked_status", "old", "")["missing"]
+    assert "has read further" in missing and missing in move.promote()["error"]
+
+
+def test_a_copy_that_lacks_something_is_not_complete(move):
+    log = move.source.logs[0]
+    for change in (lambda: move.write(log), lambda: setattr(log, "committed", 9), lambda: move.source.logs.append(SourceLog())):
+        move.pause(True)
+        change()
+        assert not move.ask("checked_status", "old", "")["complete"]
+        move.pause(False)
+        move.wait(lambda: move.ask("checked_status", "old", "")["complete"])
+    move.source.up = False
+    assert not move.ask("checked_status", "old", "")["complete"]
+
+
+def test_offsets_are_copied_while_a_transaction_has_newer_ones(move):
+    move.source.pending_commit, move.source.logs[0].committed = True, 7
+    move.wait(lambda: move.committed() == [(7, -1)])
+    assert "UNSTABLE_OFFSET_COMMIT" in move.promote()["waiting"][0]
+
+
+def test_a_slow_source_with_a_quota(move):
+    move.source.read_ms = 5_000
+    move.write(move.source.logs[0])
     move.wait_for_copy()
-    (warning,) = move.promote()["warnings"]
-    assert "share group readers" in warning and "share.auto.offset.reset" in warning
+    move.source.throttle_ms, move.source.fetches = 2_000, 0
+    move.run_for(10)
+    assert 3 <= move.source.fetches <= 6
+
+
+def test_a_source_with_old_versions(begin):
+    move = begin()
+    move.source.know_only({18: 0, 3: 5, 1: 6, 2: 2, 16: 1, 9: 3})
+    log = move.source.logs[0]
+    move.write(log, 3)
+    log.committed = 2
+    move.create()
+    move.wait_for_copy()
+    move.pause(True)
+    move.write(log)
+    move.pause(False)
+    move.wait_for_copy()
+    found = move.promote()
+    assert found["promoted"] and "no leader epochs" in str(found["warnings"])
+    assert move.batches(0) == move.source_batches(0) and move.committed() == [(2, -1)]
 
 
 def test_throttle_and_the_limit_of_group_offsets(move):

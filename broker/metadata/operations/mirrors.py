@@ -5,19 +5,20 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+import msgspec
 from msgspec.structs import replace
 
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import MIRRORS
-from broker.metadata.mirrors import LOCAL_SETTINGS, Mirror, SourceAccess, TopicOrigin
+from broker.metadata.levels import MIRRORS, RELEASE_0_3, check_finalized, is_finalized
+from broker.metadata.mirrors import LOCAL_SETTINGS, Handover, Mirror, SourceAccess, TopicOrigin
 from broker.metadata.operations.acls import CreateAcls, check_acl
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, partition_specs
-from broker.security.acls import Acl
+from broker.security.acls import Acl, Pattern, Resource
 
 MIRRORS_MAX = 32
 
@@ -30,7 +31,30 @@ def find_mirror(image: MetadataImage, name: str) -> Mirror:
 
 def topics_of(image: MetadataImage, mirror: str) -> list[TopicImage]:
     """The topics of a mirror whose promotion is not complete."""
-    return [topic for topic in image.topics.values() if topic.origin is not None and topic.origin.mirror == mirror]
+    return [topic for topic in image.topics.values() if topic.origin is not None and topic.origin.mirror == mirror and not topic.origin.closed]
+
+
+def closed_topics(image: MetadataImage, mirror: str) -> list[str]:
+    """The topics whose revert has begun or is finished."""
+    return sorted(topic.name for topic in image.topics.values() if topic.origin == TopicOrigin(mirror, b"", closed=True))
+
+
+def moved_acls(mirror: Mirror, of_source: Iterable[Acl]) -> set[Acl]:
+    """The ACLs that no longer follow the source: those that act on promoted topics, and their principals' ACLs for anything but topics."""
+    acls, promoted = {*of_source, *mirror.copied_acls}, set(mirror.promoted)
+    names: dict[int, set[str]] = {
+        Pattern.LITERAL: promoted and promoted | {"*"},
+        Pattern.PREFIXED: {name[: last + 1] for name in promoted for last in range(len(name))},
+    }
+    moved = {acl for acl in acls if acl.resource == Resource.TOPIC and acl.name in names.get(acl.pattern, ())}
+    principals = {principal for acl in moved for principal in (acl.principal, "User:*")}
+    everyone = any(acl.principal == "User:*" for acl in moved)
+    return moved | {acl for acl in acls if acl.resource != Resource.TOPIC and (everyone or acl.principal in principals)}
+
+
+def check_quotas(image: MetadataImage, mirror: Mirror) -> None:
+    if mirror.quotas:
+        check_finalized(image, RELEASE_0_3, "Copying quotas")
 
 
 def is_promoting(image: MetadataImage, topic: TopicImage) -> bool:
@@ -65,6 +89,7 @@ class CreateMirror(OperationBase, frozen=True, omit_defaults=True):
 
     def execute(self, draft: Draft) -> OperationResult:
         check_new_mirror(draft.image, self.mirror.name)
+        check_quotas(draft.image, self.mirror)
         draft.use_level(MIRRORS)
         draft.add(r.MirrorChanged(self.mirror.name, self.mirror))
         return OperationResult()
@@ -80,10 +105,13 @@ class ChangeMirror(OperationBase, frozen=True, omit_defaults=True):
     bytes_per_second: int | None = None
     paused: bool | None = None
     acls: bool | None = None
+    quotas: bool | None = None
 
     def changed(self, image: MetadataImage) -> Mirror:
         values = {field: value for field in self.__struct_fields__ if (value := getattr(self, field)) is not None}
-        return replace(find_mirror(image, self.name), **values)
+        mirror = replace(find_mirror(image, self.name), **values)
+        check_quotas(image, mirror)
+        return mirror
 
     def execute(self, draft: Draft) -> OperationResult:
         draft.add(r.MirrorChanged(self.name, self.changed(draft.image)))
@@ -97,8 +125,11 @@ class DeleteMirror(OperationBase, frozen=True, omit_defaults=True):
     with_topics: bool = False
 
     def execute(self, draft: Draft) -> OperationResult:
-        find_mirror(draft.image, self.name)
+        closed = closed_topics(draft.image, self.name)
+        if unfinished := set(find_mirror(draft.image, self.name).promoted).intersection(closed):
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, f"the revert of {min(unfinished)} is unfinished; repeat it, or end it with --cancel")
         copies = tuple(TopicKey(topic.name) for topic in topics_of(draft.image, self.name) if not is_promoting(draft.image, topic))
+        copies += tuple(map(TopicKey, closed))
         if copies and not self.with_topics:
             text = f"mirror {self.name} has topics that are not promoted, such as {copies[0].name}; promote them, or add --delete-topics"
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
@@ -167,25 +198,28 @@ class FollowAcls(OperationBase, frozen=True, omit_defaults=True):
         if mirror.ended or not mirror.acls:
             return OperationResult()
         present, wanted = stored_acls(draft.image, (*self.acls, *mirror.copied_acls)), set(self.acls)
-        if removed := tuple(acl for acl in mirror.copied_acls if acl in present and acl not in wanted):
+        moved = moved_acls(mirror, self.acls)
+        if removed := tuple(acl for acl in mirror.copied_acls if acl in present and acl not in moved and acl not in wanted):
             draft.add(r.AclsChanged(removed=removed))
-        missing = tuple(acl for acl in self.acls if acl not in present)
+        missing = tuple(acl for acl in self.acls if acl not in present and acl not in moved)
         for acl, item in zip(missing, CreateAcls(missing).execute(draft).items, strict=True):
             if item.error:
                 draft.rollback(before)
                 raise _not_copied(acl, ErrorCode(item.error), item.message or "")
         own = present.difference(mirror.copied_acls)
-        copied = tuple(acl for acl in dict.fromkeys(self.acls) if acl not in own)
+        copied = tuple(acl for acl in dict.fromkeys(self.acls) if acl not in own and acl not in moved)
+        copied += tuple(acl for acl in mirror.copied_acls if acl in moved)
         draft.add(r.MirrorChanged(self.name, replace(mirror, copied_acls=copied)))
         return OperationResult()
 
 
 class BeginPromotion(OperationBase, frozen=True, omit_defaults=True):
-    """Cannot be undone. `topics`: (id, number of partitions that were checked). `ends`: these are all topics, and no new ones are followed."""
+    """`topics`: (id, number of partitions that were checked). `ends`: these are all topics, and no new ones are followed."""
 
     name: str
     topics: tuple[tuple[bytes, int], ...]
     ends: bool = False
+    handovers: dict[str, Handover] = msgspec.field(default_factory=dict)
 
     def execute(self, draft: Draft) -> OperationResult:
         mirror, checked = find_mirror(draft.image, self.name), dict(self.topics)
@@ -196,6 +230,10 @@ class BeginPromotion(OperationBase, frozen=True, omit_defaults=True):
                 raise KafkaError(ErrorCode.POLICY_VIOLATION, f"topic {topic.name} has just got new partitions; promote again")
         for topic in chosen:
             draft.add(r.OriginChanged(topic.topic_id, TopicOrigin(self.name, b"", promoting=True)))
+        if is_finalized(draft.image, RELEASE_0_3):
+            names = {topic.name for topic in chosen}
+            kept = {name: one for name, one in mirror.handovers.items() if name not in names}
+            mirror = replace(mirror, handovers=kept | {name: one for name, one in self.handovers.items() if name in names})
         promoted = tuple(sorted({*mirror.promoted, *(topic.name for topic in chosen)}))
         draft.add(r.MirrorChanged(self.name, replace(mirror, promoted=promoted, ended=mirror.ended or self.ends)))
         return OperationResult()
@@ -209,9 +247,39 @@ class EndPromotion(OperationBase, frozen=True, omit_defaults=True):
     def execute(self, draft: Draft) -> OperationResult:
         for topic_id in self.topic_ids:
             topic = draft.image.topics_by_id.get(topic_id)
-            if topic is not None and topic.origin is not None:
+            if topic is not None and is_promoting(draft.image, topic):
                 draft.add(r.OriginChanged(topic_id))
         return OperationResult()
 
 
-MirrorOperation = CreateMirror | ChangeMirror | DeleteMirror | FollowTopics | FollowAcls | BeginPromotion | EndPromotion
+class RevertTopics(OperationBase, frozen=True, omit_defaults=True):
+    """Record the progress of a revert. `changes` has each topic's name, and its handover before and after; None if the topic is gone.
+
+    `closed` says whether the topics refuse writes from now on. If `finished`, they belong to the source again.
+    """
+
+    name: str
+    changes: tuple[tuple[str, Handover | None, Handover | None], ...]
+    closed: bool = True
+    finished: bool = False
+
+    def execute(self, draft: Draft) -> OperationResult:
+        check_finalized(draft.image, RELEASE_0_3, "A revert")
+        mirror = find_mirror(draft.image, self.name)
+        handovers, promoted = dict(mirror.handovers), set(mirror.promoted)
+        for name, before, after in self.changes:
+            if name not in promoted or handovers.pop(name, None) != before or (after and after.topic_id not in draft.image.topics_by_id):
+                raise KafkaError(ErrorCode.POLICY_VIOLATION, f"another command has just changed topic {name}; revert again")
+        origin = TopicOrigin(self.name, b"", closed=True) if self.closed else None
+        for name, _, after in self.changes:
+            if after is not None:
+                handovers[name] = after
+                if draft.image.topics_by_id[after.topic_id].origin != origin:
+                    draft.add(r.OriginChanged(after.topic_id, origin))
+        if self.finished:
+            mirror = replace(mirror, ended=False, promoted=tuple(sorted(promoted - {name for name, _, _ in self.changes})))
+        draft.add(r.MirrorChanged(self.name, replace(mirror, handovers=handovers)))
+        return OperationResult()
+
+
+MirrorOperation = CreateMirror | ChangeMirror | DeleteMirror | FollowTopics | FollowAcls | BeginPromotion | EndPromotion | RevertTopics

@@ -15,12 +15,25 @@ from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.acls import acls_are_enforced
 from broker.metadata.operations.draft import check_level
-from broker.metadata.operations.mirrors import ChangeMirror, CreateMirror, DeleteMirror, check_copied_acls, check_new_mirror, find_mirror, topics_of
+from broker.metadata.operations.mirrors import (
+    ChangeMirror,
+    CreateMirror,
+    DeleteMirror,
+    check_copied_acls,
+    check_new_mirror,
+    check_quotas,
+    closed_topics,
+    find_mirror,
+    topics_of,
+)
 from broker.metadata.planning.assignment import check_replication_factor
+from broker.mirror.belongings import Belongings
+from broker.mirror.completeness import Completeness
 from broker.mirror.connection import SourceError
 from broker.mirror.following import follow_topics, make_plan, refusals
 from broker.mirror.preview import preview
 from broker.mirror.promotion import Promotion, PromotionRequest
+from broker.mirror.reverting import Revert, RevertRequest
 from broker.mirror.service import Mirrors
 from broker.mirror.source import Source
 from broker.mirror.status import partitions_of, summary
@@ -85,7 +98,17 @@ class MirrorRequests:
             mirror = find_mirror(self._base.image(), name)
         reports = await self._service().reports(name)
         partitions = partitions_of(topics_of(self._base.image(), name), reports)
-        return summary(mirror, partitions, reports) | ({"partitions": msgspec.to_builtins(partitions)} if with_partitions else {})
+        found = summary(mirror, partitions, reports) | {"closed_topics": closed_topics(self._base.image(), name)}
+        return found | ({"partitions": msgspec.to_builtins(partitions)} if with_partitions else {})
+
+    async def checked_status(self, name: str, topics: str) -> Json:
+        """Also ask the source, and say whether all that it has of these topics is here."""
+        _check_pattern(topics)
+        with _explained():
+            mirror = find_mirror(self._base.image(), name)
+        with Source(mirror) as source:
+            missing = await Completeness(self._service(), mirror, source, topics).missing()
+        return {**await self.status(name), "complete": not missing, "missing": missing}
 
     async def create(self, mirror: Mirror, dry_run: bool) -> Json:
         """The source must answer, so that a wrong address or password is never stored."""
@@ -94,6 +117,7 @@ class MirrorRequests:
         with _explained(), Source(mirror) as source:
             check_level(image, MIRRORS)
             check_new_mirror(image, mirror.name)
+            check_quotas(image, mirror)
             check_replication_factor(mirror.replicas or 1, len(image.brokers))
             topics = await source.topics()
             if any(bytes(topic.topic_id) in image.topics_by_id for topic in topics.values()):
@@ -102,7 +126,7 @@ class MirrorRequests:
             found = await preview(mirror, source, topics, plan, self._free_bytes())
             if not plan.topics and not plan.refused:
                 found["notes"].append("no topic of the source matches yet; --topics is a regular expression for the whole name")
-            found["notes"] += self._acl_warnings(mirror)
+            found["notes"] += self._acl_warnings(mirror) + await Belongings(context, mirror, source, dry_run=True).review()
             try:
                 check_copied_acls(image, await source.acls() if mirror.acls else ())
             except KafkaError as error:
@@ -125,8 +149,11 @@ class MirrorRequests:
 
     async def change(self, change: ChangeMirror) -> Json:
         with _explained():
+            was_paused = find_mirror(self._base.image(), change.name).paused
             mirror = change.changed(self._base.image())
             _check_values(mirror)
+            if mirror.ended and (change.topics is not None or change.acls or change.quotas or (change.paused is False and not was_paused)):
+                raise Refused("refused", f"mirror {mirror.name} is promoted, and copies nothing more", "create another mirror")
             if change.servers is not None and change.access is None and mirror.access.password:
                 raise Refused("invalid_request", "the stored password is not sent to other addresses", "add --command-config")
             if change.servers is not None or change.access is not None:
@@ -151,6 +178,13 @@ class MirrorRequests:
                 outcome = await Promotion(self._service(), mirror, source, request).attempt()
         outcome.warnings += self._acl_warnings(mirror)
         return msgspec.structs.asdict(outcome)
+
+    async def revert(self, name: str, request: RevertRequest) -> Json:
+        _check_pattern(request.topics)
+        with _explained("revert again to continue, or open the topics here with --cancel"):
+            mirror = find_mirror(self._base.image(), name)
+            with Source(mirror) as source:
+                return msgspec.structs.asdict(await Revert(self._service(), mirror, source, request).attempt())
 
     async def verify(self, name: str, topic: str, partition: int, offset: int) -> Json:
         """Compare the next part of a partition, which may be promoted already."""

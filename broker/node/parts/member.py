@@ -192,6 +192,8 @@ class Member:
             coordination=self.coordination,
             alive=lambda: alive_nodes(self.driver),
             has_room=has_room,
+            read_shares=self.shares.positions.read,
+            set_shares=self.shares.administration.set_offsets,
             new_id=base.random_id,
         )
 

@@ -53,7 +53,7 @@ class SourceLog:
         self.epochs = {**{epoch: start for epoch, start in self.epochs.items() if start < self.end}, self.epoch + 1: self.end}
 
     def fenced(self, asked):
-        return ErrorCode.NONE if asked.current_leader_epoch == self.epoch else ErrorCode.FENCED_LEADER_EPOCH
+        return ErrorCode.NONE if asked.current_leader_epoch in (-1, self.epoch) else ErrorCode.FENCED_LEADER_EPOCH
 
     def read(self, asked):
         """Like Kafka, it returns at least one batch, and cuts off the last one."""
@@ -80,6 +80,8 @@ class SimSource:
         self.group_state = "Empty"
         self.group_protocol = "consumer"
         self.up = True
+        self.pending_commit = False
+        self.read_ms = self.throttle_ms = self.fetches = 0
         served = (
             (api_versions.ApiVersionsRequest, 3, self._versions),
             (metadata.MetadataRequest, 11, self._metadata),
@@ -92,6 +94,10 @@ class SimSource:
             (offset_fetch.OffsetFetchRequest, 7, self._committed),
         )
         self._served = {one[0].api_key: one for one in served}
+
+    def know_only(self, versions):
+        """`versions` has the last version for each API key."""
+        self._served = {key: (self._served[key][0], last, self._served[key][2]) for key, last in versions.items()}
 
     def accept(self, clock, protocol):
         if not self.up:
@@ -126,7 +132,10 @@ class SimSource:
 
     def _fetch(self, request):
         partitions = [self.logs[one.partition].read(one) for one in request.topics[0].partitions]
-        return fetch.FetchResponse(responses=[fetch.FetchableTopicResponse(topic=TOPIC, partitions=partitions)])
+        self.fetches += 1
+        for one in partitions if request.max_wait_ms < self.read_ms else ():
+            one.records = b""  # as Kafka 3.6 does with a slow read from tiered storage
+        return fetch.FetchResponse(throttle_time_ms=self.throttle_ms, responses=[fetch.FetchableTopicResponse(topic=TOPIC, partitions=partitions)])
 
     def _offsets(self, request):
         def offset(asked):
@@ -151,11 +160,13 @@ class SimSource:
             groups=[list_groups.ListedGroup(group_id=GROUP, protocol_type=self.group_protocol, group_state=self.group_state)]
         )
 
-    def _committed(self, _):
+    def _committed(self, request):
         partitions = [
             offset_fetch.OffsetFetchResponsePartition(partition_index=number, committed_offset=log.committed, committed_leader_epoch=log.epoch)
             for number, log in enumerate(self.logs)
         ]
+        for one in partitions if self.pending_commit and request.require_stable else ():
+            one.committed_offset, one.error_code = -1, ErrorCode.UNSTABLE_OFFSET_COMMIT
         return offset_fetch.OffsetFetchResponse(topics=[offset_fetch.OffsetFetchResponseTopic(name=TOPIC, partitions=partitions)])
 
 

@@ -100,6 +100,23 @@ def test_no_acl_is_copied_beside_one_that_would_not_be_enforced(draft, host, tex
     assert list(draft.image.acls.values()) == [(deny, allow)]
 
 
+@pytest.mark.parametrize(("name", "pattern"), [("t", 3), ("t", 4), ("*", 3)])
+def test_acls_of_what_has_moved_no_longer_follow_the_source(draft, name, pattern):
+    kept, revoked, late = (Acl(2, name, pattern, f"User:{user}", "*", 3, 3) for user in "abc")
+    group, other, new = Acl(3, "g", 3, "User:a", "*", 3, 3), Acl(2, "u", 3, "User:a", "*", 3, 3), Acl(3, "h", 3, "User:d", "*", 3, 3)
+    FollowAcls("old", (kept, revoked, group, other)).execute(draft)
+    BeginPromotion("old", ((topic_id(1), 1),)).execute(draft)
+    draft.add(AclsChanged(removed=(revoked,)))
+    for _ in range(2):
+        FollowAcls("old", (revoked, late, new)).execute(draft)
+    assert {acl for acls in draft.image.acls.values() for acl in acls} == {kept, group, new}
+
+
+def test_the_older_limit_of_timestamps_is_kept():
+    old = DescribeConfigsResourceResult(name="message.timestamp.difference.max.ms", value=str(2**63 - 1), config_source=5)
+    assert settings_of_copy([old], broker_settings({}), 1) == ({"message.timestamp.after.max.ms": old.value}, [])
+
+
 def test_settings_of_a_copy():
     described = [
         ("retention.ms", "-1", 4),

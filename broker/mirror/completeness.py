@@ -1,0 +1,123 @@
+"""Judges whether a move is complete, for `status`, `verify` and `promote`.
+
+It is complete if every selected topic, record and group offset that the source had when the check began is here. What cannot be checked is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from broker.errors import KafkaError
+from broker.metadata.image import MetadataImage
+from broker.metadata.mirrors import Mirror, selects
+from broker.metadata.operations.controller import sleep
+from broker.metadata.operations.mirrors import closed_topics, topics_of
+from broker.mirror.connection import SourceError
+from broker.mirror.context import MirrorContext
+from broker.mirror.copy import is_another_topic
+from broker.mirror.following import wanted_topics
+from broker.mirror.positions import GroupOffsets, offset_of, source_groups
+from broker.mirror.running import ROUND_MS
+from broker.mirror.service import Mirrors
+from broker.mirror.source import LATEST, Place, Source, Topics, leaders_of
+from broker.mirror.status import TEXTS_MAX, partitions_of, texts_of
+
+ARRIVAL_MS, POLL_MS = ROUND_MS + 2_000, 250
+"""A mirror that keeps up has copied a change after ARRIVAL_MS."""
+
+
+def lost_topics(image: MetadataImage, mirror: Mirror, pattern: str) -> dict[str, str]:
+    """Why topics that were promoted are no longer open here, by name."""
+    lost = {}
+    for name in mirror.promoted:
+        if name not in image.topics:
+            lost[name] = f"topic {name} was promoted, and then deleted here (mirror revert lets it be copied again)"
+        elif name in mirror.handovers and mirror.handovers[name].topic_id != image.topics[name].topic_id:
+            lost[name] = f"topic {name} was promoted, and then deleted and created again here"
+    for name in closed_topics(image, mirror.name):
+        unfinished = f"the revert of topic {name} is unfinished (repeat it, or end it with --cancel)"
+        lost[name] = unfinished if name in mirror.promoted else f"topic {name} is back in the source (delete it here to copy it again)"
+    return {name: text for name, text in lost.items() if selects(pattern, name)}
+
+
+async def own_ends(context: MirrorContext, names: Iterable[str]) -> dict[Place, int]:
+    """The high watermarks here. Partitions without a leader are left out."""
+    topics = context.image().topics
+    places = {(one.group_id, -1): (name, one.partition) for name in names if name in topics for one in topics[name].partitions}
+    return {places[key]: end.high_watermark for key, end in (await context.ends.find(list(places))).items()}
+
+
+class Completeness:
+    """The methods return what is missing, as texts."""
+
+    def __init__(self, mirrors: Mirrors, mirror: Mirror, source: Source, pattern: str) -> None:
+        self._mirrors = mirrors
+        self._context = mirrors.context
+        self._mirror = mirror
+        self._source = source
+        self._pattern = pattern
+
+    async def missing(self) -> list[str]:
+        try:
+            texts = await self.of_earlier_stages(with_groups=True) + await self._of_copies()
+        except (SourceError, KafkaError) as error:
+            texts = [f"the check has failed: {error}"]
+        return texts if len(texts) <= TEXTS_MAX else [*texts[:TEXTS_MAX], f"and {len(texts) - TEXTS_MAX} more"]
+
+    async def of_earlier_stages(self, with_groups: bool) -> list[str]:
+        """What the mirror will not bring by itself. A topic that the source has deleted lacks nothing. Raises SourceError or KafkaError."""
+        mirror, topics = self._mirror, await self._topics()
+        lost = lost_topics(self._context.image(), mirror, self._pattern)
+        texts = [text for name, text in lost.items() if name in topics]
+        if mirror.ended:
+            texts += [f"topic {name} is new in the source since the promotion" for name in wanted_topics(mirror, self._context.image(), topics)]
+        names = [name for name in mirror.promoted if name in topics and name not in lost]
+        ends = await self._source.offsets(leaders_of(topics[name] for name in names), LATEST)
+        own = await own_ends(self._context, (name for name in names if name not in mirror.handovers))
+        for (name, number), end in ends.items():
+            handover = mirror.handovers.get(name)
+            known = own.get((name, number), 0) if handover is None else handover.cursor(number).source
+            if end and handover is not None and is_another_topic(bytes(topics[name].topic_id), handover.source_id):
+                texts.append(f"{name}-{number} was created again in the source, and has records there")
+            elif end > known:
+                texts.append(f"{name}-{number} was promoted without the source's offsets {known} to {end - 1}")
+        return texts + (await self._groups_behind(names, await source_groups(self._source, set(names)), ends) if with_groups else [])
+
+    async def _topics(self) -> Topics:
+        return {name: topic for name, topic in (await self._source.topics()).items() if selects(self._pattern, name)}
+
+    async def _of_copies(self) -> list[str]:
+        """Waits for what is on its way, so that a mirror that keeps up with a busy source is complete."""
+        clock, topics = self._context.clock, await self._topics()
+        names = [] if self._mirror.ended else wanted_topics(self._mirror, self._context.image(), topics)
+        groups = await source_groups(self._source, set(names))
+        ends = await self._source.offsets(leaders_of(topics[name] for name in names), LATEST)
+        stop_ms = clock.now_ms() + (0 if self._mirror.paused else ARRIVAL_MS)
+        while True:
+            texts = await self._records_behind(topics, ends) or await self._groups_behind(names, groups, ends)
+            if not texts or clock.now_ms() >= stop_ms:
+                return texts
+            await sleep(clock, POLL_MS)
+
+    async def _records_behind(self, topics: Topics, ends: Mapping[Place, int]) -> list[str]:
+        copies = [topic for topic in topics_of(self._context.image(), self._mirror.name) if selects(self._pattern, topic.name)]
+        partitions = partitions_of(copies, await self._mirrors.reports(self._mirror.name))
+        absent = {name for name, _ in ends.keys() - {(one.topic, one.partition) for one in partitions}}
+        for topic in copies:
+            origin, theirs = topic.origin, topics.get(topic.name)
+            if origin is not None and theirs is not None and not origin.promoting and is_another_topic(bytes(theirs.topic_id), origin.source_id):
+                absent.add(topic.name)
+        behind = "records of the source are not copied yet"
+        reasons = ((one, one.reason or (behind if (one.end_offset or 0) < ends.get((one.topic, one.partition), 0) else "")) for one in partitions)
+        return [f"topic {name}, or a partition of it, has no copy here" for name in sorted(absent)] + texts_of(reasons)
+
+    async def _groups_behind(self, topics: Sequence[str], theirs: Mapping[str, GroupOffsets], ends: Mapping[Place, int]) -> list[str]:
+        try:
+            ours = await self._mirrors.group_offsets(topics) if theirs else {}
+        except KafkaError as error:
+            return [error.message]
+        return [
+            f"group {name} has read further in the source than here"
+            for name, group in theirs.items()
+            if any(offset_of(ours, name, place) < min(one.offset, ends.get(place, -1)) for place, one in group.offsets.items())
+        ]

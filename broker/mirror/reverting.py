@@ -1,0 +1,215 @@
+"""One attempt to give promoted topics back to the source. It works for some seconds, and is repeated until it is done.
+
+The order is: check, close the topics, append records, set the groups whose offsets were passed, store the cursors. So a stored cursor is never
+ahead of the source's records or groups, and any node can continue after a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from broker.errors import ErrorCode, KafkaError
+from broker.metadata.levels import RELEASE_0_3, check_finalized
+from broker.metadata.mirrors import Cursor, Handover, Mirror, selects
+from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, sleep
+from broker.metadata.operations.mirrors import RevertTopics, closed_topics, is_promoting
+from broker.mirror.completeness import own_ends
+from broker.mirror.connection import SourceError
+from broker.mirror.copy import is_another_topic
+from broker.mirror.following import BROKERS_TOPICS
+from broker.mirror.positions import GroupOffsets, Offset, offset_of, source_groups, still_committing
+from broker.mirror.preview import SCHEMAS_TOPIC
+from broker.mirror.promotion import refuse_if
+from broker.mirror.returning import Returned, ReturnRequest
+from broker.mirror.service import Mirrors
+from broker.mirror.source import LATEST, Place, Source, leaders_of
+from broker.mirror.writing import new_producer_id, set_offsets
+
+ATTEMPT_MS, PAUSE_MS = 4_000, 300
+
+
+class RevertRequest(msgspec.Struct, frozen=True):
+    """`topics` is a pattern. No group must commit here for `quiet_ms`."""
+
+    topics: str = ""
+    quiet_ms: int = 3_000
+    keep_diverged: bool = False
+    cancel: bool = False
+    dry_run: bool = False
+
+
+class Reverted(msgspec.Struct):
+    """Unless `done`, try again: `lag` offsets are left, and `waiting` has other reasons. `records` counts those of all attempts."""
+
+    topics: list[str]
+    done: bool = False
+    lag: int = 0
+    records: int = 0
+    groups: list[str] = []
+    waiting: list[str] = []
+    warnings: list[str] = []
+
+
+class Revert:
+    def __init__(self, mirrors: Mirrors, mirror: Mirror, source: Source, request: RevertRequest) -> None:
+        self._mirrors = mirrors
+        self._context = mirrors.context
+        self._mirror = mirror
+        self._source = source
+        self._request = request
+        image = self._context.image()
+        self._closed = set(closed_topics(image, mirror.name))
+        names = [name for name in mirror.promoted if selects(request.topics, name) and (name in self._closed or not request.cancel)]
+        self._outcome = Reverted(names)
+        self._topics = {name: image.topics[name] for name in names if name in image.topics}
+        self._partitions = {(name, one.partition): one.group_id for name, topic in self._topics.items() for one in topic.partitions}
+        self._cursors: dict[Place, Cursor] = {}
+
+    async def attempt(self) -> Reverted:
+        """Raises KafkaError if waiting does not help, and SourceError."""
+        request, outcome = self._request, self._outcome
+        self._check_topics()
+        self._cursors = {(name, number): self._mirror.handovers[name].cursor(number) for name, number in self._partitions}
+        if request.cancel:
+            if not request.dry_run:
+                await self._store({name: replace(one, producer_id=-1) for name, one in self._handovers().items()}, closed=False)
+                outcome.done = True
+            return outcome
+        source_ends, ends = await self._source_ends(), await own_ends(self._context, self._topics)
+        ours, theirs = await self._idle_groups()
+        if request.dry_run or not self._closed.issuperset(self._topics):
+            await self._begin(source_ends, ours)
+        else:
+            await self._continue(source_ends, ours, theirs)
+        outcome.lag = sum(max(0, ends.get(place, 0) - cursor.own) for place, cursor in self._cursors.items())
+        outcome.records = sum(cursor.sent for cursor in self._cursors.values())
+        if outcome.waiting:
+            await sleep(self._context.clock, PAUSE_MS)
+        return outcome
+
+    def _check_topics(self) -> None:
+        image, mirror, outcome = self._context.image(), self._mirror, self._outcome
+        check_finalized(image, RELEASE_0_3, "A revert")
+        if not outcome.topics:
+            kind = "unfinished revert" if self._request.cancel else "promoted topic"
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {mirror.name} has no such {kind}")
+        for name, topic in self._topics.items():
+            if name not in mirror.handovers:
+                refuse_if([f"topic {name} was promoted before the upgrade to 0.3.0 was finalized"], "where its new records begin is unknown")
+            if topic.topic_id != mirror.handovers[name].topic_id:
+                refuse_if([f"topic {name} was deleted and created again here"], "delete it, or leave it out with --topics")
+            if is_promoting(image, topic):
+                refuse_if([f"topic {name} is still being promoted"], "try again when it is open")
+        outcome.warnings += [f"topic {name} was deleted here; it is only copied again" for name in outcome.topics if name not in self._topics]
+        if not self._request.cancel and SCHEMAS_TOPIC in mirror.promoted and SCHEMAS_TOPIC not in outcome.topics:
+            refuse_if(["the source's registry may lack the schemas of the new records"], f"revert {SCHEMAS_TOPIC} with the first topics")
+
+    async def _source_ends(self) -> dict[Place, int]:
+        topics = await self._source.topics()
+        leaders = {place: leader for place, leader in leaders_of(topics.values()).items() if place in self._partitions}
+        absent = [f"the source has no partition {name}-{number}" for name, number in self._partitions if (name, number) not in leaders]
+        refuse_if(absent, "add it there, or leave the topic out with --topics")
+        ends = await self._source.offsets(leaders, LATEST)
+        changed = {place[0] for place, end in ends.items() if end < self._cursors[place].source}
+        changed |= {name for name in self._topics if is_another_topic(bytes(topics[name].topic_id), self._mirror.handovers[name].source_id)}
+        refuse_if([f"topic {name} was truncated or created again in the source" for name in sorted(changed)], "leave it out with --topics")
+        only_here = sorted(name for name in self._context.image().topics if name not in topics and not selects(BROKERS_TOPICS, name))
+        if only_here and not self._request.topics:
+            self._outcome.warnings.append(f"topics that the source lacks stay here: {', '.join(only_here)}")
+        return ends
+
+    async def _idle_groups(self) -> tuple[dict[str, GroupOffsets], dict[str, GroupOffsets]]:
+        """The groups that have read these topics here, and those of the source."""
+        ours, theirs = await self._own_groups(), await source_groups(self._source, self._topics.keys())
+        busy = [f"group {name} still has members here" for name, group in ours.items() if group.active]
+        busy += [f"group {name} has members in the source" for name, group in theirs.items() if group.active and name in ours]
+        refuse_if(busy, "stop the consumers first")
+        self._outcome.groups = sorted(ours)
+        return ours, theirs
+
+    async def _own_groups(self) -> dict[str, GroupOffsets]:
+        groups = await self._mirrors.group_offsets(list(self._topics))
+        own = {name: {place: one for place, one in group.offsets.items() if not one.copied} for name, group in groups.items()}
+        return {name: replace(group, offsets=own[name]) for name, group in groups.items() if own[name] or group.active}
+
+    async def _check_quiet(self, before: Mapping[str, GroupOffsets]) -> None:
+        moving = still_committing(before, await self._own_groups())
+        refuse_if([f"group {name} still commits offsets here" for name in moving], "stop the consumers first")
+
+    async def _begin(self, source_ends: Mapping[Place, int], groups: Mapping[str, GroupOffsets]) -> None:
+        """Close the topics, unless the source has diverged or consumers run."""
+        for place, end in source_ends.items():
+            if end != self._cursors[place].source:
+                await self._return(place)
+        if self._request.dry_run or self._outcome.waiting:
+            return
+        await sleep(self._context.clock, self._request.quiet_ms)
+        await self._check_quiet(groups)
+        try:
+            producer_id = await new_producer_id(self._source)
+        except SourceError as error:
+            self._outcome.waiting.append(str(error))
+            return
+        await self._store({name: replace(one, producer_id=producer_id) for name, one in self._handovers().items() if name not in self._closed})
+        self._outcome.waiting.append("the topics are being closed")
+
+    async def _continue(self, source_ends: Mapping[Place, int], ours: Mapping[str, GroupOffsets], theirs: Mapping[str, GroupOffsets]) -> None:
+        outcome, clock, ends = self._outcome, self._context.clock, await self._mirrors.closed_ends()
+        readers: dict[Place, dict[str, int]] = {}
+        for name, group in ours.items():
+            for place, one in group.offsets.items():
+                readers.setdefault(place, {})[name] = one.offset
+        changes: dict[str, dict[Place, Offset]] = {}
+        stop_ms, settled = clock.now_ms() + ATTEMPT_MS, True
+        for place, key in self._partitions.items():
+            if key not in ends:
+                outcome.waiting.append(f"{place[0]}-{place[1]} has an open transaction, or no leader here")
+                continue
+            cursor, handover = self._cursors[place], self._mirror.handovers[place[0]]
+            marks = {name: min(offset, ends[key]) for name, offset in readers.get(place, {}).items()}
+            translated = {cursor.own: cursor.source}
+            if (cursor.own, cursor.source) != (ends[key], source_ends[place]):
+                settled = False
+                if clock.now_ms() < stop_ms:
+                    returned = await self._return(place, handover.producer_id, tuple(marks.values()))
+                    self._cursors[place] = returned.cursor
+                    translated |= returned.marks
+            for name, mark in marks.items():
+                offset = mark if mark <= handover.end(place[1]) else translated.get(mark)
+                if offset is not None and offset != offset_of(theirs, name, place):
+                    changes.setdefault(name, {})[place] = replace(ours[name].offsets[place], offset=offset)
+        await self._check_quiet(ours)
+        try:
+            for name, offsets in changes.items():
+                await set_offsets(self._source, name, ours[name].share, offsets)
+        except SourceError as error:
+            outcome.waiting.append(str(error))
+            return
+        outcome.done = settled and not outcome.waiting
+        gone: dict[str, Handover | None] = dict.fromkeys(outcome.topics)
+        await self._store({**gone, **self._handovers()} if outcome.done else self._handovers(), finished=outcome.done)
+
+    async def _return(self, place: Place, producer_id: int = -1, marks: tuple[int, ...] = ()) -> Returned:
+        keep, outcome, name = self._request.keep_diverged, self._outcome, f"{place[0]}-{place[1]}"
+        request = ReturnRequest(self._mirror.name, self._partitions[place], self._cursors[place], keep, producer_id, marks)
+        found = await self._mirrors.return_records(request)
+        if found.diverged is not None:
+            text = f"{name} has changed in the source: its records from offset {found.diverged} on are not here"
+            refuse_if([] if keep else [text], "stop its producers there, and append behind these records with --keep-diverged")
+            outcome.warnings.append(f"{text}; they stay there, but groups that have read newer records here skip them")
+        outcome.waiting += [f"{name}: {found.error}"] if found.error else []
+        outcome.warnings += [f"{name}: {found.warning}"] if found.warning else []
+        return found
+
+    def _handovers(self) -> dict[str, Handover]:
+        return {
+            name: replace(self._mirror.handovers[name], cursors={one.partition: self._cursors[name, one.partition] for one in topic.partitions})
+            for name, topic in self._topics.items()
+        }
+
+    async def _store(self, handovers: Mapping[str, Handover | None], closed: bool = True, finished: bool = False) -> None:
+        changes = tuple((name, self._mirror.handovers.get(name), after) for name, after in handovers.items())
+        await self._context.controller.submit(RevertTopics(self._mirror.name, changes, closed, finished), INTERNAL_TIMEOUT_MS)
