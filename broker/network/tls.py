@@ -19,6 +19,7 @@ from broker.config import TlsConfig
 from broker.errors import TlsError
 from broker.io.key_stores import load_key, load_trust
 from broker.io.pem import find_mistake
+from broker.network.alerts import handshake_socket, send_alerts
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
 from wal.system import tls_context
@@ -65,6 +66,7 @@ class Certificates:
     def __init__(self, config: TlsConfig) -> None:
         self._config = config
         self.context = tls_context(server=True)
+        send_alerts(self.context)
         self._seen = self._versions()
         try:
             _load(self.context, config)
@@ -163,6 +165,7 @@ class Handshakes:
                 async with self._next:
                     await asyncio.sleep(PACE_S)
             options = {"ssl": context, **limits} if hello or not self._accepts_plain else {}
+            handshake_socket.set(connection)
             await asyncio.get_running_loop().connect_accepted_socket(partial(_named, create, name), connection, **options)
         except OSError as error:  # ssl.SSLError and time-outs are OSErrors, too
             self._refuse(

@@ -47,6 +47,17 @@ async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch
     await listener.stop(0)
 
 
+async def test_a_refused_client_gets_an_alert(tmp_path: Path) -> None:
+    authority, listener = await started(tmp_path)
+    (certificates,) = listener._certificates.values()
+    certificates.context.verify_mode = ssl.CERT_REQUIRED
+    reader, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
+    with pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
+        await reader.read(1)
+    writer.close()
+    await listener.stop(0)
+
+
 def first_message() -> bytes:
     """A client's first message."""
     out = ssl.MemoryBIO()
