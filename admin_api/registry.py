@@ -30,6 +30,8 @@ async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any
     if secured is None:
         raise Refused("no_leader", "this node is not ready", "try again, or use another node")
     if not secured:
+        if config.tls is not None and config.tls.checks_clients and not certificate:
+            raise Refused("unauthorized", "this registry needs a client certificate", "send one of an authority in admin.tls_client_ca_file")
         if any(name == "origin" for name, _ in headers):
             raise Refused("forbidden", "web pages may not use a registry without logins", "use the console, or leave out the header Origin")
         return Caller(ANONYMOUS, request["client"][0], unlimited=True)

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.config import Config
 from uvicorn.server import ServerState
 
+from admin_api.tls import certificates
 from broker.config import TlsConfig
 from broker.network.tls import Certificates
 
@@ -67,6 +68,6 @@ class HttpServer:
         await asyncio.get_running_loop().connect_accepted_socket(create, connection, ssl=context)
 
     def _context(self, fields: dict[str, Any]) -> ssl.SSLContext:
-        self._certificates = self._certificates or Certificates(msgspec.convert(fields, TlsConfig))
+        self._certificates = self._certificates or certificates(msgspec.convert(fields, TlsConfig))
         self._certificates.refresh()
         return self._certificates.context
