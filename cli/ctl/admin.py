@@ -14,7 +14,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, NamedTuple
 
 from admin_api import local_token
-from cli.ctl.contexts import addresses_of
+from cli.ctl.contexts import addresses_of, path_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
 from client.values.secret import read_token
 
@@ -54,6 +54,7 @@ class Admin:
     def __init__(self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}) -> None:
         given = addresses_of(addresses, "admin")
         self._nodes = [(one.host, one.port) for one in given]
+        self._paths = dict.fromkeys(self._nodes, path_of(addresses))
         self._tls = None
         self._basic = ""
         if any(one.tls for one in given):
@@ -140,6 +141,7 @@ class Admin:
 
     def _exchange(self, node: tuple[str, int], timeout_s: float, path: str, body: Mapping[str, Any] | None = None, token_file: str = "") -> Reply:
         """A refusal that names the file of a local token has changed nothing. Then the request is sent once more, with the proof."""
+        target = self._paths.get(node, "") + path
         connection = HTTPSConnection(*node, timeout=timeout_s, context=self._tls) if self._tls else HTTPConnection(*node, timeout=timeout_s)
         try:
             connection.connect()
@@ -154,10 +156,10 @@ class Admin:
             if self._basic:
                 headers["Authorization"] = self._basic
             if body is None:
-                connection.request("GET", path, headers=headers)
+                connection.request("GET", target, headers=headers)
             else:
                 with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):  # a node refuses without reading the body
-                    connection.request("POST", path, json.dumps(body), headers | {"Content-Type": "application/json"})
+                    connection.request("POST", target, json.dumps(body), headers | {"Content-Type": "application/json"})
             response = connection.getresponse()
             data = response.read()
             if not token_file and not self._basic and response.status in (401, 503) and (named := response.getheader(local_token.HEADER)):

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from cli.ctl.contexts import addresses_of
+from cli.ctl.contexts import addresses_of, path_of
 from cli.ctl.exits import CommandError, Exit
 from client.login import Access
 from client.values.address import Address
@@ -27,6 +27,7 @@ class Registry:
     def __init__(self, addresses: str, timeout_s: float, access: Access) -> None:
         self.parser = Parser(lambda subject, version: self._schema("subjects", subject, "versions", version, deleted=True))
         self._addresses = addresses_of(addresses, "registry")
+        self._path = path_of(addresses)
         self._timeout_s = timeout_s
         self._tls = access.tls
         self._headers = {"Content-Type": "application/vnd.schemaregistry.v1+json"}
@@ -36,7 +37,7 @@ class Registry:
 
     def ask(self, method: str, *segments: object, body: Mapping[str, Any] | None = None, **flags: bool) -> Any:
         """Segments that are None are left out. Raises RegistryError for a refusal, CommandError without an answer."""
-        path = "".join("/" + quote(str(one), safe="", errors="surrogateescape") for one in segments if one is not None)
+        path = self._path + "".join("/" + quote(str(one), safe="", errors="surrogateescape") for one in segments if one is not None)
         query = urlencode({name: "true" for name, value in flags.items() if value})
         reasons = []
         for address in tuple(self._addresses):
