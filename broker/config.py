@@ -141,7 +141,7 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
-    """An issuer of bearer tokens. A token needs `name` as its `iss`, and one of `audiences`. `ca_file`: authorities for `jwks_url`."""
+    """An issuer of bearer tokens. A token needs `name` as its `iss`, and one of `audiences`, if any. `ca_file`: authorities for `jwks_url`."""
 
     jwks_url: str
     name: str
@@ -369,8 +369,8 @@ class NodeConfig:
     workers: WorkersConfig = field(default_factory=WorkersConfig)
     worker: int | None = None
     """The number of this worker, if a supervisor has started the process."""
-    source: tuple[str, dict[str, Value]] | None = field(default=None, repr=False, compare=False)
-    """If the default file was read: its text, and the keys that any source has set. A worker then notices keys that are added later."""
+    source: tuple[str, dict[str, Value], tuple[str, ...]] | None = field(default=None, repr=False, compare=False)
+    """If the default file was read: its text, the keys that any source has set, and the names that this file has decided."""
 
     @property
     def open_listeners(self) -> tuple[ListenerConfig, ...]:

@@ -1,4 +1,4 @@
-"""Loads Kafka's key stores and trust stores: PEM, in files or in settings, and PKCS #12. The content decides the format, not `ssl.keystore.type`."""
+"""Loads Kafka's key stores and trust stores: PEM (also in settings), JKS and PKCS #12. The content decides the format, not `ssl.keystore.type`."""
 
 from __future__ import annotations
 
@@ -12,24 +12,27 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.config import KeyStores, TlsConfig
+from broker.io.jks import MAGIC, jks_as_pem
 from broker.io.pem import read_pem
 from wal import system
 
-_JAVA_STORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")  # JKS, JCEKS
+_JCEKS = b"\xce\xce\xce\xce"
 _BLOCK = re.compile(r"(-----BEGIN [A-Z0-9 ]+-----)([\w+/=\s]*)(-----END [A-Z0-9 ]+-----)")
 
 
-def check_not_jks(path: str) -> None:
+def check_not_jceks(path: str) -> None:
     """Raises ValueError with the command that converts the file. One that cannot be read is reported when it is loaded."""
     with suppress(OSError), open(path, "rb") as file:
-        if file.read(4) in _JAVA_STORES:
+        if file.read(4) == _JCEKS:
             command = shlex.join(["keytool", "-importkeystore", "-srckeystore", path, "-destkeystore", f"{path}.p12", "-deststoretype", "PKCS12"])
-            raise ValueError(f"{path} is in Java's format JKS; convert it, and name the new file: {command}")
+            raise ValueError(f"{path} is in Java's format JCEKS; convert it, and name the new file: {command}")
 
 
 def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:
     """Raises OSError or ValueError."""
-    text = stores.key_pem or "\n".join(read_store(path, stores.password, trust=False) for path in (config.cert_file, config.key_file) if path)
+    text = stores.key_pem or "\n".join(
+        read_store(path, stores.password, trust=False, key_password=stores.key_password) for path in (config.cert_file, config.key_file) if path
+    )
     for kind in ("CERTIFICATE", "PRIVATE KEY"):
         if f"{kind}-----" not in text:
             raise ValueError(f"the key store has no {kind.lower()}")
@@ -58,7 +61,7 @@ def as_pem(config: TlsConfig) -> tuple[bytes, bytes, bytes]:
         return read_pem(config.ca_file), read_pem(config.key_file), read_pem(config.cert_file)
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
-    own = _with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False))
+    own = _with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False, key_password=stores.key_password))
     key = load_pem_private_key(own.encode(), (stores.key_password or stores.password).encode() if "ENCRYPTED" in own else None)
     return certificates_of(config, trust=True), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), _certificates(own)
 
@@ -68,7 +71,7 @@ def certificates_of(config: TlsConfig, trust: bool) -> bytes:
     stores = config.stores or KeyStores()
     if trust:
         return _certificates(_with_lines(stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust)))
-    return _certificates(_with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust)))
+    return _certificates(_with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust, stores.key_password)))
 
 
 def _certificates(text: str) -> bytes:
@@ -81,10 +84,12 @@ def _with_lines(text: str) -> str:
     return _BLOCK.sub(lambda block: "\n".join(("", block[1], *textwrap.wrap("".join(block[2].split()), 64), block[3], "")), text)
 
 
-def read_store(path: str, password: str, trust: bool) -> str:
+def read_store(path: str, password: str, trust: bool, key_password: str = "") -> str:
     """The file as PEM."""
-    check_not_jks(path)
+    check_not_jceks(path)
     data = Path(path).read_bytes()
+    if data.startswith(MAGIC):
+        return jks_as_pem(data, password, key_password, trust)
     if b"-----BEGIN " in data:
         return data.decode("latin-1")
     from cryptography.exceptions import UnsupportedAlgorithm  # slow to import

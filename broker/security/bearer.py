@@ -70,7 +70,7 @@ def check_token(token: str, issuer: Issuer, keys: Sequence[SigningKey], now_ms: 
             audience=issuer.audiences,
             issuer=issuer.name,
             leeway=issuer.skew_s,
-            options={"require": ["exp", "iat", issuer.user_claim]},
+            options={"require": ["exp", "iat", issuer.user_claim], "verify_aud": bool(issuer.audiences)},
         )
         left_ms = int(claims["exp"]) * 1000 - now_ms
     except jwt.InvalidSignatureError:

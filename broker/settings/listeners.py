@@ -110,21 +110,30 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
             raise ValueError(f"logins with {missing} are not implemented; set sasl.enabled.mechanisms to some of {', '.join(_IMPLEMENTED)}")
         warn(f"listener {listener.name} offers only {', '.join(mechanisms)}: logins with {missing} are not implemented")
     users, issuer, lifetimes_ms = None, None, {}
+    unusable: dict[str, str] = {}
     for mechanism in mechanisms:
         prefix = re.compile(mechanism.replace("-", "[._-]") + r"\.", re.IGNORECASE)
         its = {**own, **{name[match.end() :]: text for name, text in own.items() if (match := prefix.match(name))}}
-        _check_built_in(its, "sasl.server.callback.handler.class")
-        if text := its.get("connections.max.reauth.ms"):
-            if not re.fullmatch("[0-9]{1,18}", text):
-                raise ValueError(f"connections.max.reauth.ms is {text!r}; write a number of milliseconds")
-            lifetimes_ms[mechanism] = int(text)
-        if mechanism == OAUTHBEARER:
-            issuer = issuer_of(its, issuer_ca_file, warn)
-        if mechanism == PLAIN:
-            users = plain_users(its["sasl.jaas.config"]) if its.get("sasl.jaas.config") else file_users(listener.name)
-            if not users:
-                accepted = "the users of `kraft-ctl user`" if users is None else "nobody"
-                warn(f"listener {listener.name} has no users in sasl.jaas.config or a JAAS file; PLAIN accepts {accepted}")
+        try:
+            _check_built_in(its, "sasl.server.callback.handler.class")
+            if text := its.get("connections.max.reauth.ms"):
+                if not re.fullmatch("[0-9]{1,18}", text):
+                    raise ValueError(f"connections.max.reauth.ms is {text!r}; write a number of milliseconds")
+                lifetimes_ms[mechanism] = int(text)
+            if mechanism == OAUTHBEARER:
+                issuer = issuer_of(its, issuer_ca_file, warn)
+            if mechanism == PLAIN:
+                users = plain_users(its["sasl.jaas.config"]) if its.get("sasl.jaas.config") else file_users(listener.name)
+                if not users:
+                    accepted = "the users of `kraft-ctl user`" if users is None else "nobody"
+                    warn(f"listener {listener.name} has no users in sasl.jaas.config or a JAAS file; PLAIN accepts {accepted}")
+        except ValueError as error:
+            unusable[mechanism] = str(error)
+    mechanisms = tuple(one for one in mechanisms if one not in unusable)
+    if not mechanisms:
+        raise ValueError("; ".join(dict.fromkeys(unusable.values())))
+    for mechanism, why in unusable.items():
+        warn(f"listener {listener.name} does not offer {mechanism}: {why}")
     return replace(listener, mechanisms=mechanisms, plain_users=users, lifetimes_ms=lifetimes_ms, issuer=issuer)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -15,12 +16,13 @@ import msgspec
 from broker.config import NodeConfig
 from cli.config.loading import load
 from cli.config.resolve import node_config
-from cli.config.settings import ConfigError
-from cli.config.sources import DEFAULT_FILE
+from cli.config.settings import ConfigError, Settings
+from cli.config.sources import DEFAULT_FILE, take_file
 from client.values.text import read_text_file
 from raft.address import join_address
 
 _PREFIX = "CHRONIK_RESOLVED_"
+_OF_SUPERVISOR = ("cluster.node_id", "kafka_setup", "workers.", "broker.rack")
 _PART_BYTES = 100_000
 """Linux limits each variable to 128 KiB, and certificates can be longer."""
 
@@ -41,11 +43,16 @@ def from_variables(env: Mapping[str, str]) -> NodeConfig:
     with suppress(ValueError):  # `load` reports it
         if read_text_file(DEFAULT_FILE) == config.source[0]:
             return config
-    return _with_added_keys(config, config.source[1])
+    _, given, from_file = config.source
+    take_file(now := Settings(), DEFAULT_FILE)
+    written = {*filter(now.given, now.values), *now.invalid, *now.kafka}
+    renewed = {name for name in from_file if name in written and not name.startswith(_OF_SUPERVISOR)}
+    kafka = {name: text for name, text in config.kafka.items() if name not in renewed}
+    return _with_edited_file(replace(config, kafka=kafka), {name: value for name, value in given.items() if name not in renewed})
 
 
-def _with_added_keys(config: NodeConfig, given: Mapping[str, object]) -> NodeConfig:
-    """A restart applies keys that are new in the default file. All that the supervisor has read or planned stays."""
+def _with_edited_file(config: NodeConfig, given: Mapping[str, object]) -> NodeConfig:
+    """A restart applies keys that are new or changed in the default file. Removed keys stay, as does all that the supervisor has planned."""
     first = config.open_listeners[0]
     env = {"CHRONIK_CLUSTER_WORKER": str(config.worker), "CHRONIK_ADMIN_SOCKET": str(config.admin.socket)}
     kept = {name: value for name, value in given.items() if name not in ("cluster.worker", "admin.socket") and value != ""} | {

@@ -12,6 +12,7 @@ from cli.config.settings import Settings
 from client.values.path import read_path
 from wal.filesystem import RealFileSystem, write_durably
 
+_IMAGE_VOLUMES = {"/var/lib/kafka/data": ("/var/lib/kafka",), "/bitnami/kafka/data": ("/bitnami/kafka", "/bitnami")}
 MARK = "kafka-setup"
 """A file in the data directory of each node that has run with `kafka_setup`."""
 
@@ -41,11 +42,25 @@ def ran_without_setup(settings: Settings, default: Path, log_dirs: str) -> bool:
     return has_data(own) and not os.path.exists(own / MARK)
 
 
+def _take_volume(settings: Settings, default: Path) -> None:
+    """A new node uses a volume that is mounted where Kafka's images keep their data."""
+    if settings.inputs.data_dir:
+        return
+    for directory, parents in _IMAGE_VOLUMES.items():
+        if any(map(os.path.ismount, (directory, *parents))):
+            if has_data(default):
+                settings.warnings.append(f"the volume for {directory} is NOT used, because {default} holds this node's data; move the data there")
+            else:
+                settings.put("data_dir", directory, "mounted volume")
+            return
+
+
 def take_log_dirs(settings: Settings, default: Path) -> None:
     """Set `data_dir`, unless it is set. `default`: the directory without either. Raises ValueError."""
     name = "log.dirs" if settings.kafka.get("log.dirs") else "log.dir"
     texts = items(settings.kafka.get(name, ""))
     if not texts:
+        _take_volume(settings, default)
         return
     if settings.inputs.data_dir:
         settings.warnings.append(f"{name} is overridden by data_dir ({settings.origins['data_dir']})")

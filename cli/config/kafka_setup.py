@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from broker.io.key_stores import check_not_jks
+from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.listeners import tls_between_nodes
@@ -33,7 +33,7 @@ def derive_keys(settings: Settings, default_data_dir: Path) -> None:
         return
     if settings.in_worker or settings.problems:
         return
-    for step in (_take_id, partial(take_log_dirs, default=default_data_dir), _check_authorizer, _take_cluster):
+    for step in (_take_id, _take_advertised, partial(take_log_dirs, default=default_data_dir), _check_authorizer, _take_cluster):
         try:
             step(settings)
         except ValueError as error:
@@ -46,6 +46,14 @@ def _take_id(settings: Settings) -> None:
         raise ValueError("node.id and broker.id differ, but both name this node; remove broker.id")
     for number, name in ids.items():
         settings.derive("cluster.node_id", number, name)
+
+
+def _take_advertised(settings: Settings) -> None:
+    """Before Kafka 3, two settings could stand in for `advertised.listeners`."""
+    for name, key in (("advertised.host.name", "advertised_host"), ("advertised.port", "advertised_port")):
+        if settings.only_in_kafka.get(name) and not settings.kafka.get("advertised.listeners") and not settings.given(key):
+            settings.put(key, settings.only_in_kafka[name], name)
+            settings.consumed.add(name)
 
 
 def _check_authorizer(settings: Settings) -> None:
@@ -106,7 +114,7 @@ def _check_protection(settings: Settings, secured: list[str]) -> None:
     try:
         tls = tls_between_nodes(settings.kafka | settings.only_in_kafka, secured[0])
         for path in (tls.cert_file, tls.ca_file):
-            check_not_jks(path)
+            check_not_jceks(path)
     except ValueError as error:
         why = f"listener {secured[0]} is secured, but its settings cannot protect the Raft port, which nodes use instead: {error}"
     else:

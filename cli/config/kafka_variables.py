@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cli.config.kafka_directories import ran_without_setup
-from cli.config.logins import JaasFile
+from cli.config.logins import USER_VARIABLES, JaasFile
+from cli.config.providers import with_provided
 from cli.config.settings import Settings
 from cli.config.sources import is_service_link, setting_name
 from client.values.text import bare, read_text_file
@@ -50,7 +51,7 @@ def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data
     found = dict(settings.properties)
     if variables and settings.values["kafka_setup"]:
         found |= {name: (_value(settings, variable.upper(), env[variable]), f"environment {variable}") for variable, name in variables.items()}
-        read_elsewhere = {"KAFKA_OPTS"} if JaasFile(env).path else set()
+        read_elsewhere = {"KAFKA_OPTS"} if JaasFile(env).path else set(USER_VARIABLES)
         if others := sorted(set(_candidates(env)) - variables.keys() - read_elsewhere):
             settings.warnings.append(f"these variables are no settings of a Kafka broker, and have no effect: {', '.join(others)}")
     elif variables:
@@ -58,14 +59,16 @@ def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data
         settings.warnings.append(
             f"{', '.join(variables)}: ignored, because {why}; to obey them, set CHRONIK_KAFKA_SETUP=true (docs/guides/kafka-setup.md)"
         )
+    settings.consumed |= {name for name in found if name.startswith("config.providers")}
+    written = {name: bare(text) for name, (text, _) in found.items()}
     own = {_without_unit(name) for name in settings.kafka | settings.only_in_kafka}
     for name, (text, origin) in found.items():
         if _without_unit(name) in own:
             continue
-        if "config.providers" in found and re.search(r"\$\{[\w-]+:", text):
-            settings.problems.append(f"{name} needs config.providers, which is not implemented; pass the value in a KAFKA_* variable ({origin})")
-        else:
-            settings.put_kafka(name, text, origin)
+        try:
+            settings.put_kafka(name, with_provided(text, written, env), origin)
+        except ValueError as error:
+            settings.problems.append(f"{name} has a placeholder that cannot be replaced: {error} ({origin})")
 
 
 def _without_unit(name: str) -> str:

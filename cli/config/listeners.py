@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from broker.config import ListenerConfig, TlsConfig
-from broker.io.key_stores import check_not_jks
+from broker.io.key_stores import check_not_jceks
 from broker.settings.endpoints import parse_endpoints, protocol_of
 from broker.settings.listeners import build_listeners, is_listener_setting
 from cli.config.logins import JaasFile, read_for_issuer, read_issuer, take_short_form
@@ -20,7 +20,9 @@ _KAFKA_VARIABLE = "environment KAFKA_"
 
 
 def acts(settings: Settings, name: str) -> bool:
-    """Whether the listeners have read Kafka's setting `name`."""
+    """Whether Kafka's setting `name` was used while the configuration was loaded."""
+    if name in settings.consumed:
+        return True
     return (bool(settings.listeners) and is_listener_setting(name)) or read_for_issuer(settings, name)
 
 
@@ -47,6 +49,12 @@ def read_listeners(settings: Settings, env: Mapping[str, str]) -> None:
     read_issuer(settings)
     if jaas.path and not jaas.used and settings.values["kafka_setup"]:
         settings.warnings.append("the JAAS file in KAFKA_OPTS has no effect: it serves SASL listeners with PLAIN and without sasl.jaas.config")
+    if (
+        jaas.names
+        and settings.values["kafka_setup"]
+        and (not jaas.used or any("SCRAM" in name for one in settings.listeners for name in one.mechanisms))
+    ):
+        settings.warnings.append("KAFKA_CLIENT_USERS acts only on PLAIN without sasl.jaas.config; create users of SCRAM with `kraft-ctl user create`")
 
 
 def _names_listeners(given: Mapping[str, str]) -> bool:
@@ -64,6 +72,8 @@ def _configured(settings: Settings, jaas: JaasFile) -> Iterator[ListenerConfig]:
     for built in listeners:
         # Its address may be all that protects one of several listeners.
         stays = is_wildcard(host) or (len(listeners) > 1 and not is_wildcard(built.host) and not is_loopback(host))
+        if host == "::" and not parse_endpoints(given, "listeners")[built.name].host:
+            stays = False
         one = replace(built, host=built.host if stays else host, advertised_host=built.advertised_host or advertised_host)
         if one.position == 0:
             one = replace(
@@ -74,7 +84,7 @@ def _configured(settings: Settings, jaas: JaasFile) -> Iterator[ListenerConfig]:
             )
         try:
             for path in (one.tls.cert_file, one.tls.ca_file) if one.tls is not None else ():
-                check_not_jks(path)
+                check_not_jceks(path)
         except ValueError as error:
             one = replace(one, closed=str(error))
         yield one

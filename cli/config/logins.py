@@ -9,11 +9,13 @@ from pathlib import Path
 from broker.security.credentials import MECHANISMS, OAUTHBEARER
 from broker.security.jaas import users_in_file
 from broker.settings.endpoints import items
-from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, issuer_of
+from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, allows_any_audience, issuer_of
 from cli.config.settings import Settings
 from client.values.text import bare, read_text_file
 
 _SHORT_FORM = {"oauth.jwks_url": JWKS_URL, "oauth.issuer": ISSUER, "oauth.audience": AUDIENCE, "oauth.user_claim": USER_CLAIM}
+USER_VARIABLES = ("KAFKA_CLIENT_USERS", "KAFKA_CLIENT_PASSWORDS")
+"""Bitnami's image writes its JAAS file from these."""
 _JAAS_OPTION = re.compile(r"""-Djava\.security\.auth\.login\.config==?("[^"]+"|'[^']+'|[^\s"']+)""")
 
 
@@ -26,7 +28,7 @@ def take_short_form(settings: Settings) -> None:
 def read_issuer(settings: Settings) -> None:
     """Set `settings.issuer`, after the listeners have been read."""
     given = {name: text for name, text in settings.kafka.items() if name in ISSUER_SETTINGS and text}
-    needed = {JWKS_URL, ISSUER, AUDIENCE}
+    needed = {JWKS_URL, ISSUER} if allows_any_audience(given) else {JWKS_URL, ISSUER, AUDIENCE}
     if not needed & given.keys() or (settings.listeners and needed - given.keys()):  # a listener may have the rest
         return
     try:
@@ -56,12 +58,15 @@ class JaasFile:
         found = _JAAS_OPTION.findall(env.get("KAFKA_OPTS", ""))
         self.path = re.sub(r"\Afile:(//)?", "", bare(found[-1])) if found else ""
         self.used = False
+        self.names, self._passwords = (re.findall(r"[^,;\s]+", env.get(name, "")) for name in USER_VARIABLES)
 
     def users(self, listener: str) -> dict[str, str] | None:
-        """Passwords for PLAIN; None without a file. Raises ValueError."""
-        if not self.path:
-            return None
+        """Passwords for PLAIN; None without a file or `USER_VARIABLES`. Raises ValueError."""
         self.used = True
+        if not self.path:
+            if len(self.names) != len(self._passwords):
+                raise ValueError(f"{' and '.join(USER_VARIABLES)} differ in length; give one password for each user")
+            return dict(zip(self.names, self._passwords, strict=True)) or None
         try:
             return users_in_file(read_text_file(Path(self.path)), listener)
         except ValueError as error:

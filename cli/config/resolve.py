@@ -55,6 +55,7 @@ def node_config(settings: Settings) -> NodeConfig:
     short = ListenerConfig("", inputs.kafka_host, inputs.kafka_port, config.advertised_host, inputs.advertised_port, inputs.shared_port)
     short = replace(short, tls=short_form_tls(settings), mechanisms=(OAUTHBEARER,) if settings.issuer else (), issuer=settings.issuer)
     given = {name: value for name, value in settings.values.items() if settings.given(name)}
+    from_file = tuple(name for name, origin in (settings.origins | settings.kafka_origins).items() if origin == str(settings.file))
     config = replace(
         config,
         listeners=settings.listeners or (short,),
@@ -67,7 +68,7 @@ def node_config(settings: Settings) -> NodeConfig:
         raft=replace(config.raft, election_timeout_ms_max=inputs.election_timeout_ms_max or config.raft.election_timeout_ms * 3 // 2),
         network=replace(config.network, install_snapshot_timeout_s=timeouts.install_snapshot_timeout_s, tls=node_tls(settings)),
         kafka=dict(settings.kafka),
-        source=(settings.file_text, given) if settings.file == DEFAULT_FILE else None,
+        source=(settings.file_text, given, from_file) if settings.file == DEFAULT_FILE else None,
     )
     config = replace(config, admin=_admin(settings, config.admin, config.open_listeners))
     return as_worker(config, inputs.worker) if settings.in_worker else config

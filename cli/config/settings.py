@@ -45,6 +45,8 @@ class Settings:
     """Settings that Kafka has and the node does not get."""
     properties: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """Text and origin of the settings in a server.properties file. They are validated only if nothing overrides them."""
+    consumed: set[str] = field(default_factory=set)
+    """Names in `only_in_kafka` that have acted on other values."""
     file: Path | None = None
     file_text: str = field(default="", repr=False)
     listeners: tuple[ListenerConfig, ...] = ()

@@ -72,14 +72,14 @@ def test_shared_port_makes_neither_a_worker_nor_a_supervisor(tmp_path):
 
 
 @pytest.mark.parametrize("kafka", [{}, NAMED])
-def test_a_restart_applies_keys_that_are_added_to_the_default_file(default_file, kafka):
+def test_a_restart_applies_keys_that_are_added_or_changed_in_the_default_file(default_file, kafka):
     default_file.write_text('kafka_setup = true\nlog = "warn"\naudit.file = "/a.log"')
     environment = workers.plans(node_config(load({}, {}, default_file, kafka)), 2)[1].environment
     before = from_variables(environment)
     default_file.write_text('log = "debug"\ndata_dir = "/other"\nkafka_port = 1\nadmin.token = "new"\nkafka."num.partitions" = 3')
     after = from_variables(environment)
     after = replace(after, storage=replace(after.storage, given_snapshot_dir=""))
-    assert after == replace(before, admin=replace(before.admin, token="new"), kafka={**before.kafka, "num.partitions": "3"})
+    assert after == replace(before, log="debug", admin=replace(before.admin, token="new"), kafka={**before.kafka, "num.partitions": "3"})
 
 
 def test_workers_do_not_read_the_file_of_another_node(default_file, tmp_path):

@@ -61,13 +61,13 @@ def test_own_keys_change_the_first_address():
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
-        ("sasl.enabled.mechanisms", "OAUTHBEARER", "always checks signature"),
+        ("sasl.enabled.mechanisms", "OAUTHBEARER", "checks signature"),
         ("sasl.enabled.mechanisms", "", "GSSAPI"),
         ("plain.sasl.server.callback.handler.class", "my.Ldap", "Java class"),
         ("principal.builder.class", "my.Builder", "Java class"),
         ("plain.sasl.jaas.config", f'{PLAIN_MODULE} required user_a="${{env:A}}";', "placeholder"),
         ("ssl.keystore.location", "", "no certificate"),
-        ("ssl.keystore.location", "old.jks", "keytool -importkeystore -srckeystore old.jks"),
+        ("ssl.keystore.location", "old.jceks", "keytool -importkeystore -srckeystore old.jceks"),
         ("ssl.client.auth", "required", "no authority"),
         ("ssl.client.auth", "true", "write required"),
         ("ssl.enabled.protocols", "TLSv1.1", "nothing that can be enforced"),
@@ -76,7 +76,7 @@ def test_own_keys_change_the_first_address():
 )
 def test_what_cannot_be_enforced_closes_its_listener(name, value, reason, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "old.jks").write_bytes(b"\xfe\xed\xfe\xed\0\0\0\2")
+    (tmp_path / "old.jceks").write_bytes(b"\xce\xce\xce\xce\0\0\0\2")
     given = {**TWO, f"listener.name.my_out.{name}": value}
     settings = loaded(given)
     assert [one.name for one in node_config(settings).open_listeners] == ["PLAINTEXT"]

@@ -1,0 +1,90 @@
+"""Forms of Kafka's configuration: JKS, placeholders, and the variables and volumes of its images."""
+
+import shutil
+import ssl
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from admin_api.registry import _caller
+from broker.config import AdminConfig, KeyStores, TlsConfig
+from broker.io.jks import jks_as_pem
+from broker.io.key_stores import as_pem
+from broker.network.tls import Certificates
+from broker.node.parts.refused import Refused
+from broker.security.jaas import PLAIN_MODULE, users_in_file
+from broker.settings.issuers import ANY_AUDIENCE, AUDIENCE, ISSUER, JWKS_URL, issuer_of
+from cli.config import load
+from cli.config.providers import with_provided
+from cli.ctl.contexts import addresses_of, path_of
+
+
+@pytest.mark.skipif(not shutil.which("keytool"), reason="needs Java")
+def test_a_store_of_keytool(tmp_path):
+    path = tmp_path / "a.jks"
+    flags = "-genkeypair -keyalg EC -dname CN=a -storetype JKS -storepass of-store -keypass of-key -keystore"
+    subprocess.run(["keytool", *flags.split(), path], check=True, capture_output=True)
+    config = TlsConfig(str(path), ca_file=str(path), stores=KeyStores(password="of-store", key_password="of-key"))
+    assert Certificates(config).context.verify_mode == ssl.CERT_REQUIRED
+    trusted, _, chain = as_pem(config)
+    assert trusted == chain
+    data = path.read_bytes()
+    for passwords in (("wrong", "of-key"), ("of-store", "")):
+        with pytest.raises(ValueError, match="password is wrong"):
+            jks_as_pem(data, *passwords, trust=False)
+    for size in range(len(data)):
+        with pytest.raises(ValueError, match="cut short"):
+            jks_as_pem(data[:size], "", "of-key", trust=False)
+
+
+def test_placeholders(tmp_path):
+    (tmp_path / "a").write_text("k=v")
+    given = {
+        "config.providers": "e,f,d",
+        "config.providers.e.param.allowlist.pattern": "A.*",
+        "config.providers.f.param.allowed.paths": str(tmp_path),
+    }
+    for name, kind in zip("efd", ("EnvVar", "File", "Directory"), strict=True):
+        given[f"config.providers.{name}.class"] = f"org.apache.kafka.common.config.provider.{kind}ConfigProvider"
+    env = {"A": "${e:B}", "B": "b"}
+    assert with_provided(f"${{e:A}} ${{f:{tmp_path}/a:k}} ${{d:{tmp_path}:a}}", given, env) == "${e:B} v k=v"
+    for text, why in {"e:B": "not allow", "e:AB": "not set", "x:A": "not listed", f"f:{tmp_path}/../a:k": "outside"}.items():
+        with pytest.raises(ValueError, match=why):
+            with_provided(f"${{{text}}}", given, env)
+
+
+def test_an_unusable_mechanism_closes_only_itself():
+    env = {"KAFKA_LISTENERS": "SASL_PLAINTEXT://:9092", "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN,OAUTHBEARER"}
+    settings = load({"kafka_setup": True}, env | {"KAFKA_CLIENT_USERS": "a,b", "KAFKA_CLIENT_PASSWORDS": "x,y"}, None)
+    assert [(one.mechanisms, one.plain_users) for one in settings.listeners] == [(("PLAIN",), {"a": "x", "b": "y"})]
+    assert any("does not offer OAUTHBEARER" in text for text in settings.warnings)
+
+
+def test_an_expected_audience_is_always_checked():
+    given = {JWKS_URL: "file:///k", ISSUER: "me", ANY_AUDIENCE: "true"}
+    assert [issuer_of(one, "", print).audiences for one in (given, given | {AUDIENCE: "a"})] == [(), ("a",)]
+
+
+@pytest.mark.parametrize(("url", "port", "path"), [("https://a/b/c/", 443, "/b/c"), ("http://[::1]:7/b", 7, "/b"), ("https://a/", 8080, "")])
+def test_urls_behind_a_proxy(url, port, path):
+    assert (addresses_of(url, "admin")[0].port, path_of(url)) == (port, path)
+
+
+async def test_a_registry_without_logins_needs_the_certificate():
+    asking = SimpleNamespace(secured=lambda: False), AdminConfig(tls=TlsConfig("a", ca_file="b")), {"client": ("::1", 1)}, []
+    assert (await _caller(*asking, "30")).unlimited
+    with pytest.raises(Refused, match="client certificate"):
+        await _caller(*asking, "")
+
+
+def test_rare_forms_of_jaas():
+    assert users_in_file(f"KafkaServer {{\n/ users\n{PLAIN_MODULE} required user_a=x*y; }};", "A") == {"a": "x*y"}
+
+
+def test_only_a_new_node_takes_the_volume_of_an_image(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.path.ismount", lambda path: path == "/bitnami/kafka")
+    monkeypatch.setattr("cli.config.loading.default_data_dir", lambda: tmp_path)
+    assert load({"kafka_setup": True}, {}, None).inputs.data_dir == "/bitnami/kafka/data"
+    (tmp_path / "node.json").touch()
+    assert not load({"kafka_setup": True}, {}, None).inputs.data_dir
