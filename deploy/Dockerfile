@@ -17,14 +17,15 @@ RUN (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev)
  && /opt/chronik/bin/pip install --no-cache-dir -c constraints.txt '.[profile]' \
  && /opt/chronik/bin/python -m compileall -q /opt/chronik/lib
 ARG REVISION=""
-RUN if [ -n "$REVISION" ]; then echo "$REVISION" > "$(/opt/chronik/bin/python -c 'import chronik; print(chronik.__path__[0])')/REVISION"; fi
+RUN if [ -n "$REVISION" ]; then echo "$REVISION" > "$(/opt/chronik/bin/python -I -c 'import chronik; print(chronik.__path__[0])')/REVISION"; fi
 
 FROM python:3.11-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/chronik chronik \
- && install -d -o chronik -g chronik /var/lib/chronik /var/lib/chronik/data /etc/chronik
+ && install -d -o chronik -g chronik /var/lib/chronik /var/lib/chronik/data /etc/chronik \
+ && install -d -m 1777 /var/lib/kafka/data /bitnami/kafka
 COPY --from=build /opt/chronik /opt/chronik
 ENV PATH=/opt/chronik/bin:$PATH PYTHONUNBUFFERED=1
-USER chronik
+USER 10001
 WORKDIR /var/lib/chronik
 VOLUME /var/lib/chronik
 EXPOSE 9092 9093 8080

@@ -22,6 +22,9 @@ config: {}
 # Further variables of the container. Pass passwords and CHRONIK_ADMIN_TOKEN this way, from a Secret.
 env: []
 envFrom: []
+# Further volumes of each pod, such as key stores, and where the node sees them.
+extraVolumes: []
+extraVolumeMounts: []
 
 # The listener for clients in the Kubernetes cluster: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
 protocol: PLAINTEXT

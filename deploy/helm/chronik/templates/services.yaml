@@ -21,6 +21,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "chronik.labels" . | nindent 4 }}
 spec:
+  sessionAffinity: ClientIP  # a login to the console is valid on one node
   selector: {{- include "chronik.labels" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}

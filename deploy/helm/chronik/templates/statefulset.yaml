@@ -114,7 +114,13 @@ spec:
             {{- if .Values.tls.secretName }}
             - {name: tls, mountPath: /etc/chronik-tls, readOnly: true}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: config
           configMap:
             name: {{ $name }}
