@@ -5,7 +5,7 @@ import warnings
 
 from raft.transport import chronik_cluster_pb2 as raft_dot_transport_dot_chronik__cluster__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.71.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

@@ -5,6 +5,7 @@ The result is committed. `--check` only reports whether it is up to date. Needs 
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 NAMES = ("chronik_raft", "chronik_cluster")
+OLDEST_PROTOBUF, OLDEST_GRPC = "5.29.0", "1.71.0"
 
 
 def generate(target: Path) -> None:
@@ -34,6 +36,16 @@ def generate(target: Path) -> None:
         )
         if code:
             raise RuntimeError(f"raft/transport/{name}.proto does not compile; the compiler's message is above")
+        for ending in ("pb2", "pb2_grpc"):
+            path = target / f"raft/transport/{name}_{ending}.py"
+            path.write_text(_for_oldest_versions(path.read_text()))
+
+
+def _for_oldest_versions(code: str) -> str:
+    """Generated code refuses libraries that are older than its compiler. With a new compiler, compare its code with that of `OLDEST_GRPC`."""
+    numbers = "".join(f"    {number},\n" for number in OLDEST_PROTOBUF.split("."))
+    code = re.sub(r"(?<=Domain\.PUBLIC,\n)( +\d+,\n){3}", numbers, code)
+    return re.sub(r"(?<=GRPC_GENERATED_VERSION = ')[\d.]+", OLDEST_GRPC, code)
 
 
 def outdated() -> list[str]:

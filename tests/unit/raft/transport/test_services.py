@@ -225,7 +225,7 @@ async def test_health_is_serving_until_the_node_stops(node: tuple[Node, Inspecto
 @pytest.mark.interpreted("the wheel has no .proto files")
 def test_the_generated_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("grpc_tools")
-    if f"GRPC_GENERATED_VERSION = '{version('grpcio-tools')}'" not in (generate.HERE / "chronik_raft_pb2_grpc.py").read_text():
+    if f"grpcio-tools=={version('grpcio-tools')}" not in (generate.ROOT / "pyproject.toml").read_text():
         pytest.skip("made by another version of the compiler")
     assert generate.main(["--check"]) == 0
     assert generate.main(["--wrong"]) == 2
