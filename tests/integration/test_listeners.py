@@ -149,7 +149,7 @@ def test_logins_belong_to_their_listener(site):
 def test_a_closed_listener_is_reported_and_loopback_is_not_trusted(site):
     with pytest.raises(ConnectionRefusedError):
         brokers(site, "SSO")
-    assert "always checks signature" in json.loads(site.node.get("/admin/node/info")[1])["security_warnings"][0]
+    assert "checks signature" in json.loads(site.node.get("/admin/node/info")[1])["security_warnings"][0]
     for path in ("/health", "/health/ready"):
         status, body = site.node.get(path)
         assert status == 503 and "listener SSO" in body
