@@ -183,7 +183,8 @@ class Printer:
             pass  # nothing imports descriptor.proto, so there are no custom options
         for field, values in options.ListFields():
             name = f"({field.full_name})" if field.is_extension else field.name
-            for value in values if field.is_repeated else [values]:
+            repeated = field.is_repeated if hasattr(field, "is_repeated") else field.label == Field.LABEL_REPEATED  # protobuf 5
+            for value in values if repeated else [values]:
                 yield f"{name} = {_option_value(field, value)}"
 
 
