@@ -30,8 +30,11 @@ EFFECTS = (
 
 @pytest.mark.timeout(900)
 def test_seeds() -> None:
+    """Every seed must pass. More seeds run until each effect has occurred, because any change of timing moves the rare ones."""
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS):
+    for seed in range(SEEDS + 12):
+        if seed >= SEEDS and all(counts[name] for name in EFFECTS):
+            break
         outcome = run_caught((seed, CLEANING))
         assert isinstance(outcome, Result), outcome
         counts.update(outcome.counts)

@@ -15,7 +15,7 @@ class StoppingNode:
     """Must restart at once. Its graceful stop takes until `finish` is set."""
 
     def __init__(self, *_: Any) -> None:
-        self.base = SimpleNamespace(failure=SimpleNamespace(error=asyncio.get_running_loop().create_future()))
+        self.base = SimpleNamespace(failure=SimpleNamespace(error=asyncio.get_running_loop().create_future()), troubles=None)
         self.restart = asyncio.Event()
         self.restart.set()
         self.stopping, self.finish, self.stopped = asyncio.Event(), asyncio.Event(), False
