@@ -145,6 +145,7 @@ export function Action({ submit, run, children, ...opener }: Opener & Omit<FormP
 function announce(result: unknown) {
   if (typeof result !== "string") return;
   const toast = Object.assign(document.createElement("output"), { className: "toast", textContent: result });
+  document.querySelector(".toast")?.remove();
   document.body.append(toast);
   setTimeout(() => toast.remove(), 5000);
 }
