@@ -6,10 +6,12 @@ A consumer group stores how far that has come. After an interruption a letter ca
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 
 from broker.errors import ErrorCode
+from broker.records.compression import Codec
 from broker.records.reader import Record
 from client import groups, share_groups
 from client.client import Client
@@ -17,7 +19,7 @@ from client.consumer import Reader
 from client.dead_letters import Origin, origin_of, unmarked
 from client.errors import RefusedError
 from client.offsets import Place
-from client.producer import Producer
+from client.producer import TOO_LARGE, Producer
 
 PROGRESS_SUFFIX = ".resent"
 
@@ -35,7 +37,7 @@ def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
     result, places = Resent(), share_groups.positions(client, group)
     if not places:
         raise RefusedError(f"dead letters of group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "it reads no topic; start one of its consumers first")
-    producers: dict[str, Producer] = {}
+    producers = cache(lambda name, codec: Producer(client, name, codec=codec))
     for number, end_offset, letters in _unsent(client, group, topic):
         by_place: dict[Place, list[tuple[Origin, Record]]] = {}
         for letter in letters:
@@ -46,12 +48,23 @@ def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
             result.missing += [origin for origin, _ in own if origin.offset not in jobs]
             result.count += len(jobs)
             if jobs and not dry_run:
-                producer = producers[place[0]] = producers.get(place[0]) or Producer(client, place[0])
                 now_ms = round(1000 * time.time())
-                list(producer.write([unmarked(job)._replace(timestamp=now_ms) for job in jobs.values()], [place[1]] * len(jobs)))
+                _write(producers, place, [unmarked(job)._replace(timestamp=now_ms) for job in jobs.values()])
         if not dry_run:
             groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
     return result
+
+
+def _write(producers: Callable[[str, Codec], Producer], place: Place, jobs: list[Record]) -> None:
+    """A job may fit into its topic only when it is compressed. Every client can read gzip, so it comes before zstd."""
+    for codec in (Codec.NONE, Codec.GZIP, Codec.ZSTD):
+        try:
+            for written in producers(place[0], codec).write(jobs, [place[1]] * len(jobs)):
+                jobs = jobs[written.records :]
+            return
+        except RefusedError as error:
+            if error.code not in TOO_LARGE or codec == Codec.ZSTD:
+                raise
 
 
 def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, list[Record]]]:

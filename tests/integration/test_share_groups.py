@@ -111,3 +111,17 @@ def test_a_large_dead_letter_travels_to_another_node(kafka_cluster):
         share_groups.reset(client, "jobs", {("jobs", 0): 0, ("jobs", 1): 0})
     work(kafka, "jobs", {value: AcknowledgeType.REJECT})
     assert [letter.value == value for letter in kafka.records("dlq.jobs")] == [True, True]
+
+
+def test_a_job_that_fits_only_compressed_is_sent_back(kafka):
+    kafka.create_topic("jobs", config={"max.message.bytes": 10_000})
+    kafka.create_topic("dlq.jobs", config={"errors.deadletterqueue.group.enable": True})
+    kafka.configure_group("jobs", EARLIEST | {"errors.deadletterqueue.topic.name": "dlq.jobs"})
+    values = [b"before", b"large" * 10_000, b"after"]
+    producer = Producer({"bootstrap.servers": kafka.bootstrap_servers, "compression.type": "gzip"})
+    for value in values:
+        producer.produce("jobs", value)
+    assert not producer.flush(60)
+    work(kafka, "jobs", dict.fromkeys(values, AcknowledgeType.REJECT))
+    runs = [CliRunner().invoke(app, ["group", "resend", "jobs", "--bootstrap-server", kafka.bootstrap_servers]) for _ in range(2)]
+    assert ([one.exit_code for one in runs], [record.value for record in kafka.records("jobs")][3:]) == ([0, 0], values)
