@@ -9,7 +9,7 @@ from functools import partial
 from broker.errors import KafkaError
 from broker.partition.partition import Partition
 from broker.shares.calls import Call, Peers, called_back
-from broker.shares.jobs import Position
+from broker.shares.jobs import Jobs, Position
 from broker.shares.table import QueueTable
 from wal.entry import GroupId
 
@@ -59,8 +59,13 @@ class Positions:
             partition = queues.partition
             if offset == _READ:
                 queue = queues.queues.get(group)
-                return queue.position() if queue else Position(end_offset=partition.high_watermark, leader_epoch=partition.leader_epoch)
-            change = partial(queues.delete, group) if offset == _DELETE else partial(queues.reset, group, offset)
+                return queue.position() if queue else _unread(partition)
+            change = partial(queues.delete, group) if offset == _DELETE else partial(queues.reset, group, max(offset, partition.log_start_offset))
             return Position(await called_back(change))
         except KafkaError as error:
             return Position(error.code, error.message)
+
+
+def _unread(partition: Partition) -> Position:
+    start, end = partition.log_start_offset, partition.high_watermark
+    return Position(end_offset=end, leader_epoch=partition.leader_epoch, jobs=Jobs(end - start, lost=start), due_offset=start if start < end else -1)

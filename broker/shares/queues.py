@@ -42,7 +42,7 @@ class PartitionQueues:
         if group not in self.queues and (len(self.queues) >= GROUPS_MAX or self.context.overfull):
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)
-        queue = self.queues[group] = Queue(group, Progress(max(offset, self.partition.log_start_offset)), self)
+        queue = self.queues[group] = Queue(group, Progress(offset), self)
 
         def committed(error: ErrorCode) -> None:
             queue.open = self.queues.get(group) is queue

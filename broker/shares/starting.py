@@ -73,9 +73,9 @@ class Starter:
         try:
             initial_partitions = await self._reads.ask(self._coordinator_of(group), (group, partition.topic_id))
             await self._freshness.wait()
-            offset = await self._first_offset(partition, group, arrival)
+            offset = max(await self._first_offset(partition, group, arrival), partition.log_start_offset)
             if partition.index >= initial_partitions:  # producers may find an added partition before the members do (KAFKA-20742)
-                offset = partition.log_start_offset
+                offset = 0  # what was deleted meanwhile counts as lost
             if partition.shares.writer is queues and group not in queues.queues:
                 await called_back(partial(queues.reset, group, offset))
             if group in queues.queues:

@@ -141,7 +141,9 @@ class ConsumerLag:
         for group in [one for machine in self._coordinators() for one in machine.managed.groups.values() if isinstance(one, ShareGroup)]:
             names = {one.group_id: (topic.name, one.partition) for topic in group.existing_topics() for one in topic.partitions}
             partitions, worst = [], LagStatus.OK
+            added = [one.group_id for topic in group.existing_topics() for one in topic.partitions[group.topics[topic.topic_id][1] :]]
             positions = await shares.read(group.group_id, names)
+            positions |= {one: positions[one].from_beginning() for one in added}
             due = {one: (*names[one], position.due_offset) for one, position in positions.items() if position.due_offset >= 0}
             ages_ms = dict(zip(due, await self.ages_ms(list(due.values())), strict=True))
             for partition_id, position in positions.items():

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from broker.errors import ErrorCode, KafkaError
+from broker.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from broker.records.batch import HEADER_BYTES
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -111,3 +112,32 @@ def test_any_batch_is_divided_whole_or_refused():
         except (IndexError, ValueError):
             continue
         assert b"".join(opened.take(offset, 1, 0)[0] for offset in opened.offsets) == batch[HEADER_BYTES:]
+
+
+def grown_without_members(**settings):
+    """The group has read partition 0 and left. Partition 1 is new, and has three jobs."""
+    bench = Bench(**settings)
+    bench.join().fetch()
+    bench.beat("a", -1)
+    grown = CreatePartitionsTopic(name="jobs", count=2, assignments=None)
+    assert not bench.call(CreatePartitionsRequest(topics=[grown], timeout_ms=5000)).results[0].error_code
+    bench.wait(500)
+    assert bench.watched().status == "ok"
+    bench.produce(3, index=1)
+    return bench
+
+
+def test_jobs_in_an_added_partition_are_due_before_it_is_read():
+    bench = grown_without_members()
+    bench.wait(1000)
+    found = bench.watched()
+    assert (found.status, found.lag) == ("stopped", 3) and found.partitions[1].jobs == Jobs(due=3) and found.lag_ms >= 1000
+
+
+def test_jobs_that_expire_in_an_added_partition_are_counted_as_lost():
+    bench = grown_without_members(topic={"retention.ms": "2000"}, broker=OFTEN)
+    bench.until(lambda: bench.partition(index=1).log_start_offset == 3)
+    before = [one.jobs for one in bench.watched().partitions]
+    assert not bench.join("b").fetch(partitions=(1,))
+    assert [one.jobs for one in bench.watched().partitions] == before == [Jobs(), Jobs(lost=3)]
+    assert bench.process.member.shares.context.counts["lost"] == 3
