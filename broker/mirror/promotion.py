@@ -102,7 +102,8 @@ class Promotion:
         """Check the earlier stages, and collect warnings. Returns the selected topics that are still to be promoted."""
         context, mirror, request, warnings = self._context, self._mirror, self._request, self._outcome.warnings
         completeness = Completeness(self._mirrors, mirror, self._source, request.topics)
-        refuse_if(await completeness.of_earlier_stages(not request.ignore_groups), "other topics can be promoted with --topics")
+        missing = await completeness.of_earlier_stages(not request.ignore_groups)
+        refuse_if(missing, "revert that stage, or promote only other topics with --topics")
         if mirror.ended and not self._copies():
             return []
         topics = await self._source.topics()

@@ -110,7 +110,8 @@ def promote(session: Session, request: Json, quiet_for: str, yes: bool) -> Answe
     lines = _new_warnings(plan, found)
     lines += [f"took the last offsets of {counted(len(found['groups']), 'group')}"] if found["groups"] else []
     lines += [] if new else ["all these topics were promoted before"]
-    return Answer(found, [*lines, f"open for writes: {', '.join(found['topics'])}"], Exit.FAILED if found.get("missing") else Exit.OK)
+    failed = found.get("missing") or (request["force"] and not new)  # the latter has neither promoted nor checked anything
+    return Answer(found, [*lines, f"open for writes: {', '.join(found['topics'])}"], Exit.FAILED if failed else Exit.OK)
 
 
 def revert(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer:

@@ -58,6 +58,7 @@ def test_users_quotas_schemas_and_a_cancelled_revert(tmp_path):
         assert "warning" not in ctl(target, "mirror promote old --yes --quiet-for 1ms")
         with Client(parse_servers(target.bootstrap), 60) as client:
             assert quotas.find(client) == dict([quota])
+        assert "promoted before" in ctl(target, "mirror promote old --yes --force", code=1)
         assert "copies nothing more" in ctl(target, "mirror alter old --topics more", code=1)
         assert "with the first topics" in ctl(target, "mirror revert old --topics orders --yes", code=1)
 
