@@ -18,7 +18,8 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if kindIs "map" $value }}
 {{- include "chronik.settings" (dict "values" $value "prefix" (print $.prefix $name ".") "quote" $.quote) }}
 {{- else if not (kindIs "invalid" $value) }}
-{{ $.quote }}{{ $.prefix }}{{ $name }}{{ $.quote }} = {{ toJson $value }}
+{{- /* Helm reads numbers as floats, which rounds Kafka's "no limit" out of range. */}}
+{{ $.quote }}{{ $.prefix }}{{ $name }}{{ $.quote }} = {{ regexReplaceAll "^9223372036854776000$" (toJson $value) "9223372036854775807" }}
 {{- end }}
 {{- end }}
 {{- end }}
