@@ -1,18 +1,30 @@
 """Work that is skipped, dropped or refused shows in health and metrics for as long as it lasts."""
 
+import asyncio
+import errno
 import logging
 import random
+from functools import partial
 
+import httpx
 import pytest
+from starlette.responses import Response
 
+from admin_api import connections
 from admin_api.metrics import MetricsText
+from admin_api.server import serve_app
+from broker.coordinator import coordination
 from broker.coordinator.groups.state import SKIPPED, GroupsState
 from broker.coordinator.runtime.machine import Applied
 from broker.coordinator.transactions.machine import STATE_BYTES_MAX, TransactionMachine
 from broker.io import audit
 from broker.node.health.error_watch import REPEATED, ErrorWatch
-from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_problems
+from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_problems, trouble_problems
+from tests.unit.handlers import fakes
+from tests.unit.handlers.group_world import GroupWorld, join
 from tests.unit.node import test_status
+from tests.unit.replicas import test_table
+from tests.unit.replicas.test_scrubbing import Scrubbed
 from wal.troubles import SUBJECTS_MAX, UNTIL_CLEARED, Trouble, Troubles
 
 node = test_status.node
@@ -84,3 +96,69 @@ def test_full_state_is_a_problem_and_a_full_cache_is_none():
 def test_a_failing_audit_log_is_a_problem(node, monkeypatch):
     monkeypatch.setattr(audit, "failure", lambda: "No space left on device")
     assert "events are lost: No space" in str(test_status.run(node).health())
+
+
+@pytest.fixture
+def troubles(monkeypatch):
+    """Hears of logged errors, as those of a node do."""
+    found = Troubles()
+    for name in ("chronik_cluster", "chronik_server", "chronik_wal"):
+        monkeypatch.setattr(logging.getLogger(name), "handlers", [ErrorWatch(found)])
+    return found
+
+
+def codes_at(troubles, now_ms):
+    troubles.tick(now_ms)
+    return [one.code for one in trouble_problems(troubles, 1)]
+
+
+@pytest.mark.parametrize(("limit_bytes", "lasting"), [(0, ["members_refused"]), (1 << 20, [])])
+def test_members_that_find_no_room(monkeypatch, troubles, limit_bytes, lasting):
+    monkeypatch.setattr(coordination, "MEMBERS_BYTES_MAX", limit_bytes)
+    monkeypatch.setattr(fakes, "Coordination", partial(coordination.Coordination, troubles=troubles))
+    world = GroupWorld()
+    for now_ms, codes in ((0, []), (10_000, lasting)):
+        join(world, world.client())
+        assert codes_at(troubles, now_ms) == codes
+    assert codes_at(troubles, 70_000) == []
+
+
+def test_a_segment_that_cannot_be_checked(troubles):
+    one = Scrubbed()
+    one.node.group.read = lambda job, done: done(OSError(errno.EMFILE, "Too many open files"))
+    one.run(10_000)
+    assert codes_at(troubles, 0) == []
+    one.run(60_000)
+    assert [codes_at(troubles, now_ms) for now_ms in (0, 3_600_000)] == [["segment_unchecked"], []]
+
+
+def test_a_replica_that_the_current_metadata_lacks(monkeypatch, troubles):
+    world = test_table.World(monkeypatch, node=3)
+    world.replicas._open(world.store.create_group(test_table.GROUP, "t", b""), None)
+    world.see(test_table.image_of(*test_table.brokers(3)))
+    assert codes_at(troubles, 0) == []
+    world.replicas.metadata_is_current(world.image)
+    assert codes_at(troubles, 0) == ["replica_unknown"]
+
+
+async def test_an_admin_port_that_stays_busy(monkeypatch, troubles):
+    begun, free = asyncio.Event(), asyncio.Event()
+
+    async def app(scope, receive, send):
+        begun.set()
+        await free.wait()
+        await Response()(scope, receive, send)
+
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(connections, "LOG_SECONDS", 0.001)
+    handle = await serve_app(lambda: (app, None), "127.0.0.1", 0)
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{handle.port}", trust_env=False, timeout=60) as client:
+        slow, seen = asyncio.create_task(client.get("/")), []
+        await begun.wait()
+        for now_ms in (0, 30_000):
+            await asyncio.sleep(5 * connections.LOG_SECONDS)
+            seen.append(((await client.get("/")).status_code, codes_at(troubles, now_ms)))
+        free.set()
+        seen.append(((await slow).status_code, codes_at(troubles, 120_000)))
+    await handle.stop()
+    assert seen == [(503, []), (503, ["repeated_errors"]), (200, [])]
