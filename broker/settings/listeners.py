@@ -132,6 +132,8 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
     mechanisms = tuple(one for one in mechanisms if one not in unusable)
     if not mechanisms:
         raise ValueError("; ".join(dict.fromkeys(unusable.values())))
+    if PLAIN in unusable:
+        users = {}  # a setting of the cluster can still switch PLAIN on
     for mechanism, why in unusable.items():
         warn(f"listener {listener.name} does not offer {mechanism}: {why}")
     return replace(listener, mechanisms=mechanisms, plain_users=users, lifetimes_ms=lifetimes_ms, issuer=issuer)

@@ -42,17 +42,31 @@ def ran_without_setup(settings: Settings, default: Path, log_dirs: str) -> bool:
     return has_data(own) and not os.path.exists(own / MARK)
 
 
+def _volumes() -> list[Path]:
+    """The data directories of Kafka's images that lie on a mounted volume."""
+    return [Path(directory) for directory, parents in _IMAGE_VOLUMES.items() if any(map(os.path.ismount, (directory, *parents)))]
+
+
+def check_nothing_is_left(chosen: Path, default: Path, cause: str) -> None:
+    """Raises ValueError if `chosen` has no data, while a directory that a node takes without being told has some."""
+    if not has_data(chosen) and (left := next(filter(has_data, (default, *_volumes())), None)):
+        raise ValueError(
+            f"{cause} would start this node empty in {chosen}, but {left.absolute()} holds the data of a node; "
+            "move that data there, or choose one of the two with --data-dir"
+        )
+
+
 def _take_volume(settings: Settings, default: Path) -> None:
-    """A new node uses a volume that is mounted where Kafka's images keep their data."""
-    if settings.inputs.data_dir:
+    """A new node uses a volume that is mounted where Kafka's images keep their data, and stays on it."""
+    if settings.inputs.data_dir or not (volumes := _volumes()):
         return
-    for directory, parents in _IMAGE_VOLUMES.items():
-        if any(map(os.path.ismount, (directory, *parents))):
-            if has_data(default):
-                settings.warnings.append(f"the volume for {directory} is NOT used, because {default} holds this node's data; move the data there")
-            else:
-                settings.put("data_dir", directory, "mounted volume")
-            return
+    used = list(filter(has_data, volumes))
+    if has_data(default):
+        settings.warnings.append(f"the volume for {volumes[0]} is NOT used, because {default} holds this node's data; move the data there")
+    elif len(used) > 1:
+        raise ValueError(f"{used[0]} and {used[1]} each hold the data of a node; choose one with --data-dir")
+    else:
+        settings.put("data_dir", str((used or volumes)[0]), "mounted volume")
 
 
 def take_log_dirs(settings: Settings, default: Path) -> None:
@@ -72,12 +86,8 @@ def take_log_dirs(settings: Settings, default: Path) -> None:
     used = list(filter(has_data, paths))
     if len(used) > 1:
         raise ValueError(f"{name} names {used[0]} and {used[1]}, which each hold the data of a node; keep only one in the list")
-    if not used and has_data(default):
-        raise ValueError(
-            f"{name} would start this node empty in {paths[0]}, but {default.absolute()} holds the data of a node; "
-            "move that data there, or choose one of the two with --data-dir"
-        )
     chosen = [*used, *filter(has_kafka_logs, paths), *paths][0]  # the start refuses a directory of Kafka
+    check_nothing_is_left(chosen, default, name)
     settings.derive("data_dir", str(chosen), name)
     if len(paths) > 1:
         settings.warnings.append(f"{name} names {len(paths)} directories, but a node has one; only {chosen} is used")

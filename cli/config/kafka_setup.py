@@ -15,7 +15,7 @@ from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.listeners import tls_between_nodes
-from cli.config.kafka_directories import take_log_dirs
+from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.settings import Settings, cluster_enabled
 from client.values.address import read_address
@@ -30,6 +30,11 @@ _WILDCARDS = ("", "0.0.0.0", "::")
 def derive_keys(settings: Settings, default_data_dir: Path) -> None:
     if not settings.values["kafka_setup"]:  # a node must not begin to refuse clients because it was upgraded
         settings.only_in_kafka |= {name: settings.kafka.pop(name) for name in ACL_SETTINGS if name in settings.kafka}
+        if not settings.inputs.data_dir:
+            try:
+                check_nothing_is_left(default_data_dir, default_data_dir, "a configuration without KAFKA_* variables or kafka_setup")
+            except ValueError as error:
+                settings.problems.append(str(error))
         return
     if settings.in_worker or settings.problems:
         return

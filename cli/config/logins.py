@@ -28,7 +28,9 @@ def take_short_form(settings: Settings) -> None:
 def read_issuer(settings: Settings) -> None:
     """Set `settings.issuer`, after the listeners have been read."""
     given = {name: text for name, text in settings.kafka.items() if name in ISSUER_SETTINGS and text}
-    needed = {JWKS_URL, ISSUER} if allows_any_audience(given) else {JWKS_URL, ISSUER, AUDIENCE}
+    # The HTTP ports accept this issuer, so it must be no way around the audience of a listener.
+    any_audience = allows_any_audience(given) and not settings.listeners
+    needed = {JWKS_URL, ISSUER} if any_audience else {JWKS_URL, ISSUER, AUDIENCE}
     if not needed & given.keys() or (settings.listeners and needed - given.keys()):  # a listener may have the rest
         return
     try:

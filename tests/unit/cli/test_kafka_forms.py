@@ -15,7 +15,7 @@ from broker.network.tls import Certificates
 from broker.node.parts.refused import Refused
 from broker.security.jaas import PLAIN_MODULE, users_in_file
 from broker.settings.issuers import ANY_AUDIENCE, AUDIENCE, ISSUER, JWKS_URL, issuer_of
-from cli.config import load
+from cli.config import ConfigError, load, node_config
 from cli.config.providers import with_provided
 from cli.ctl.contexts import addresses_of, path_of
 
@@ -88,3 +88,40 @@ def test_only_a_new_node_takes_the_volume_of_an_image(tmp_path, monkeypatch):
     assert load({"kafka_setup": True}, {}, None).inputs.data_dir == "/bitnami/kafka/data"
     (tmp_path / "node.json").touch()
     assert not load({"kafka_setup": True}, {}, None).inputs.data_dir
+
+
+def test_a_node_never_leaves_its_volume_for_an_empty_directory(tmp_path, monkeypatch):
+    added, own = tmp_path / "added", tmp_path / "own"
+    monkeypatch.setattr("cli.config.kafka_directories._IMAGE_VOLUMES", {str(added): (), str(own): ()})
+    monkeypatch.setattr("os.path.ismount", lambda path: True)
+    monkeypatch.setattr("cli.config.loading.default_data_dir", lambda: tmp_path)
+    own.mkdir()
+    (own / "node.json").touch()
+    for env in ({"KAFKA_NODE_ID": "1"}, {"KAFKA_LOG_DIRS": str(own)}):
+        assert load({}, env, None).inputs.data_dir == str(own)
+    for env in ({}, {"KAFKA_LOG_DIRS": str(added)}):
+        with pytest.raises(ConfigError, match="would start this node empty"):
+            load({}, env, None)
+        assert load({"data_dir": str(added)}, env, None).inputs.data_dir == str(added)
+    shutil.copytree(own, added)
+    with pytest.raises(ConfigError, match="each hold the data"):
+        load({}, {"KAFKA_NODE_ID": "1"}, None)
+
+
+@pytest.mark.parametrize("audiences", [(), ("kafka",)])
+def test_the_http_ports_are_no_way_around_the_audience_of_a_listener(audiences):
+    given = {
+        "listeners": "SASL_PLAINTEXT://:9092",
+        "sasl.enabled.mechanisms": "OAUTHBEARER",
+        JWKS_URL: "file:///k",
+        ISSUER: "me",
+        ANY_AUDIENCE: "true",
+    }
+    given |= {f"listener.name.sasl_plaintext.{AUDIENCE}": one for one in audiences}
+    config = node_config(load({"kafka_setup": True}, {}, None, given))
+    assert {one.audiences for one in (config.issuer, config.listeners[0].issuer) if one} == {audiences}
+
+
+def test_plain_with_unreadable_users_accepts_nobody():
+    env = {"KAFKA_LISTENERS": "SASL_PLAINTEXT://:9092", "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN,SCRAM-SHA-256", "KAFKA_CLIENT_USERS": "a"}
+    assert [(one.mechanisms, one.plain_users) for one in load({"kafka_setup": True}, env, None).listeners] == [(("SCRAM-SHA-256",), {})]
