@@ -97,6 +97,7 @@ COMPILED = (
     "broker/records/batch",
     "broker/records/control",
     "broker/records/record_scan",
+    "broker/records/schema_scan",
     "broker/protocol/fetch",
     "broker/protocol/headers",
     "broker/protocol/metadata",

@@ -20,12 +20,14 @@ import msgspec
 from admin_api.view import GatewayHost
 from broker.io import audit, helper
 from broker.node.parts.refused import Refused
+from broker.partition.schemas import Question, Verdict
 from broker.security.caller import Caller
 from broker.serving.summary import summary
 
 log = logging.getLogger("chronik_server")
 
 SEND_S, STOP_S, RETRY_S = 10.0, 2.0, 0.02
+VERDICT_S = 25.0
 DESCRIPTION_BYTES_MAX = 64 << 10
 _PUBLIC_FIELDS = ("reason", "mode", "compatibility", "compatibilityLevel")
 
@@ -59,6 +61,25 @@ class Gateway:
                     self._close_channel()
                 except BlockingIOError:
                     await asyncio.sleep(RETRY_S)
+
+    def judge(self, question: Question, then: Callable[[Verdict], None]) -> None:
+        """Let the process check records against their schemas; see `broker.partition.schemas`."""
+        self._spawn(self._judge(question, then))
+
+    async def _judge(self, question: Question, then: Callable[[Verdict], None]) -> None:
+        try:
+            own, other = socket.socketpair()
+            with other:
+                reader, writer = await asyncio.open_unix_connection(sock=own)
+                with closing(writer):
+                    await self.pass_on("validation", other, {})
+                    other.close()
+                    writer.write(msgspec.msgpack.encode(question))
+                    writer.write_eof()
+                    verdict = msgspec.msgpack.decode(await asyncio.wait_for(reader.read(), VERDICT_S), type=Verdict)
+        except (OSError, RuntimeError, msgspec.DecodeError) as error:  # uvloop raises RuntimeError for a closed transport
+            verdict = Verdict(failure=f"the gateway process gave no answer ({error!r})")
+        then(verdict)
 
     def listen(self, service: str, port: socket.socket, details: Mapping[str, Any] | None = None) -> None:
         """Pass on all connections of a listening socket. `stop` closes it."""

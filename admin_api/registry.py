@@ -1,4 +1,4 @@
-"""The node's side of the schema registry: its port, and who may use it. The gateway process does the rest (`gateway.registry`)."""
+"""The node's side of the schema registry and the REST proxy: their ports, and who may use them. The gateway process does the rest."""
 
 from __future__ import annotations
 
@@ -18,10 +18,22 @@ from broker.security.caller import Caller
 
 def serve_registry(gateway: Gateway, port: socket.socket, view: ClusterView, config: AdminConfig) -> None:
     """Until the gateway stops."""
+    _serve(gateway, "registry", port, view, config)
+
+
+def serve_rest_proxy(gateway: Gateway, port: socket.socket, view: ClusterView, config: AdminConfig) -> None:
+    async def url() -> str:
+        return config.rest_proxy_url
+
+    gateway.answers["rest_proxy_url"] = url
+    _serve(gateway, "REST proxy", port, view, config)
+
+
+def _serve(gateway: Gateway, service: str, port: socket.socket, view: ClusterView, config: AdminConfig) -> None:
     # Applications reach this port, so the exceptions that an operator makes for the admin port do not apply.
     strict = replace(config, authentication=True, trust_loopback=False, logins=True)
     gateway.answers["identify"] = partial(_caller, view, strict)
-    gateway.listen("registry", port, {"tls": config.tls and asdict(config.tls)})
+    gateway.listen(service, port, {"tls": config.tls and asdict(config.tls)})
 
 
 async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any], headers: list[list[str]], certificate: str) -> Caller:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from admin_api.gateway import Gateway
 from admin_api.local_token import LocalToken
-from admin_api.registry import serve_registry
+from admin_api.registry import serve_registry, serve_rest_proxy
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -133,6 +133,9 @@ async def serve(
     """Start the admin interface of a node. `directory`: where its local token is kept. See `serve_app`."""
     token = LocalToken(directory) if directory is not None else None
     gateway = Gateway(lambda: diagnostics.gateway)
+    diagnostics.gateway.schemas.ask = gateway.judge
+    if config.rest_proxy_port:
+        serve_rest_proxy(gateway, _listen(config.host, config.rest_proxy_port, "rest_proxy_port", "REST proxy"), view, config)
     if config.registry_port:
         serve_registry(gateway, _listen(config.host, config.registry_port, "schema_registry_port", "schema registry"), view, config)
 

@@ -14,6 +14,7 @@ from broker.metadata.operations.mirrors import ChangeMirror
 from broker.metrics import Family
 from broker.mirror.promotion import PromotionRequest
 from broker.mirror.reverting import RevertRequest
+from broker.partition.schemas import SchemaChecks
 from broker.security.acls import Operation
 from broker.security.caller import Caller
 from broker.security.credentials import Credential
@@ -129,6 +130,7 @@ class GatewayHost(Protocol):
     """What the gateway process needs of the cluster. `broker.node.administration.gateway_host` implements it."""
 
     node_id: int
+    schemas: SchemaChecks
 
     async def connect(self, end: socket.socket, node: int, caller: Caller) -> None:
         """Make `end` a Kafka connection of `caller` to a node."""

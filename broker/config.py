@@ -269,6 +269,13 @@ class AdminConfig:
     registry_port: int = key(
         Kind.INT, 0, "HTTP port of the schema registry on admin_host, usually 8081; 0: none.", 0, PORT_MAX, name="schema_registry_port"
     )
+    rest_proxy_port: int = key(Kind.INT, 0, "HTTP port of the REST proxy on admin_host, usually 8082; 0: none.", 0, PORT_MAX, name="rest_proxy_port")
+    rest_proxy_url: str = key(
+        Kind.TEXT,
+        "",
+        "URL at which consumers reach this node's REST proxy, past any load balancer; empty: that of their request.",
+        name="rest_proxy_url",
+    )
     token: str = key(Kind.TEXT, "", "Token for changes over the admin API; `config print` does not show it.", secret=True)
     authentication: bool = key(Kind.BOOL, True, "false: everyone who reaches the admin port may change the cluster, without a token.")
     trust_loopback: bool = key(Kind.BOOL, False, "true: programs and proxies on this machine need no token, even with a token or logins.")

@@ -57,6 +57,7 @@ class NodePlan:
     workers: int = 1
     first_port: int = 0
     registry_port: int = 0
+    rest_proxy_port: int = 0
 
     @property
     def raft_port(self) -> int:
@@ -77,6 +78,10 @@ class NodePlan:
         return f"http://{HOST}:{self.registry_port}"
 
     @property
+    def rest_proxy_url(self) -> str:
+        return f"http://{HOST}:{self.rest_proxy_port}"
+
+    @property
     def log_path(self) -> Path:
         return self.directory / "node.log"
 
@@ -86,7 +91,7 @@ class NodePlan:
 
     def describe(self, pid: int) -> dict[str, int | str]:
         addresses = {"kafka": f"{HOST}:{self.kafka_port}", "raft": f"{HOST}:{self.raft_port}", "admin": f"{HOST}:{self.admin_port}"}
-        return {"node_id": self.node_id, "pid": pid, **addresses, "schema_registry": self.registry_url}
+        return {"node_id": self.node_id, "pid": pid, **addresses, "schema_registry": self.registry_url, "rest_proxy": self.rest_proxy_url}
 
 
 Command = Callable[[NodePlan], Sequence[str]]
@@ -128,17 +133,17 @@ def make_plans(options: DevOptions) -> list[NodePlan]:
 
 
 def with_registry_ports(plans: Sequence[NodePlan]) -> list[NodePlan]:
-    """Give each node the port after its admin port. If that is taken, any free one: another registry often runs on 8081."""
+    """Give each node the two ports after its admin port, for the registry and the REST proxy. If one is taken, any free one."""
     taken = {port for plan in plans for port in plan.ports}
-    found = []
-    for plan in plans:
-        port = plan.admin_port + 1
+
+    def take(port: int) -> int:
         while port in taken or not _is_free(port):
             with closing(Reservation(1)) as free:
                 port = free.ports[0]
         taken.add(port)
-        found.append(replace(plan, registry_port=port))
-    return found
+        return port
+
+    return [replace(plan, registry_port=take(plan.admin_port + 1), rest_proxy_port=take(plan.admin_port + 2)) for plan in plans]
 
 
 def _is_free(port: int) -> bool:
@@ -167,6 +172,7 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
         f"admin_host = {json.dumps(HOST)}",
         f"admin_port = {plan.admin_port}",
         f"schema_registry_port = {plan.registry_port}",
+        f"rest_proxy_port = {plan.rest_proxy_port}",
         f"data_dir = {json.dumps(str(plan.directory / 'data'), ensure_ascii=False)}",
         "",
         "[cluster]",
@@ -196,6 +202,7 @@ _FROM_FILE = (
     "admin_host",
     "admin_port",
     "schema_registry_port",
+    "rest_proxy_port",
     "data_dir",
     "advertised_host",
     "advertised_port",
@@ -376,6 +383,7 @@ class DevCluster:
             f"  bootstrap servers  {servers}",
             f"  console            http://{HOST}:{first.admin_port}/console/",
             f"  schema registry    {','.join(plan.registry_url for plan in self._plans)}",
+            f"  REST proxy         {','.join(plan.rest_proxy_url for plan in self._plans)}",
             *(
                 f"  node {plan.node_id}  pid {node.pid:<7}  kafka {HOST}:{plan.kafka_port}  raft {HOST}:{plan.raft_port}  admin http://{HOST}:{plan.admin_port}"
                 for node, plan in zip(self.nodes, self._plans, strict=True)

@@ -57,8 +57,9 @@ def plans(config: NodeConfig, number: int) -> list[WorkerPlan]:
     first = config.workers.first_port or config.kafka_port + FIRST_PORT_STEP
     if first + PORTS_EACH * number > 65_536:
         raise ConfigError([f"{number} workers need the ports up to {first + PORTS_EACH * number - 1}; choose a lower workers.first_port"])
-    if config.admin.registry_port and config.admin.registry_port in (config.workers.api_port, *range(first, first + PORTS_EACH * number)):
-        raise ConfigError([f"schema_registry_port {config.admin.registry_port} is a port of the workers or their supervisor; choose another"])
+    for name, port in (("schema_registry_port", config.admin.registry_port), ("rest_proxy_port", config.admin.rest_proxy_port)):
+        if port and port in (config.workers.api_port, *range(first, first + PORTS_EACH * number)):
+            raise ConfigError([f"{name} {port} is a port of the workers or their supervisor; choose another"])
     return [_plan(config, worker, first + PORTS_EACH * worker, number) for worker in range(number)]
 
 
@@ -82,7 +83,13 @@ def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPla
         data_dir=data_dir,
         storage=replace(config.storage, wal_dir=data_dir / "wal", snapshot_dir=snapshot_dir),
         listeners=tuple(_listeners(config, port)),
-        admin=replace(config.admin, port=admin_port, registry_port=0 if number else config.admin.registry_port, socket=socket),
+        admin=replace(
+            config.admin,
+            port=admin_port,
+            registry_port=0 if number else config.admin.registry_port,
+            rest_proxy_port=0 if number else config.admin.rest_proxy_port,
+            socket=socket,
+        ),
         cluster_enabled=True,
         raft_host=raft_host,
         raft_port=raft_port,
@@ -98,7 +105,7 @@ def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPla
 def _listeners(config: NodeConfig, first_port: int) -> list[ListenerConfig]:
     """The listeners of the worker with `first_port`. Raises ConfigError."""
     found = [one for one in config.listeners if one.closed]
-    taken = {config.admin_port, config.admin.registry_port, config.raft_port, *(one.port for one in config.listeners)}
+    taken = {config.admin_port, config.admin.registry_port, config.admin.rest_proxy_port, config.raft_port, *(one.port for one in config.listeners)}
     for number, one in enumerate(config.open_listeners):
         port = first_port + LISTENER_PORT_STEP * number
         if one.port == config.raft_port:
@@ -139,6 +146,8 @@ def _check_ports(config: NodeConfig, plan: WorkerPlan) -> None:
     else:
         check_port(config.raft_host, config.raft_port, "--node-addr")
         check_port(config.admin_host, config.admin_port, "--admin-port")
+        if config.admin.rest_proxy_port:
+            check_port(config.admin_host, config.admin.rest_proxy_port, "rest_proxy_port")
         if config.admin.registry_port:
             check_port(config.admin_host, config.admin.registry_port, "schema_registry_port")
 

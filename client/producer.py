@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from broker.errors import ErrorCode
 from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from broker.protocol._generated.metadata import MetadataResponseTopic
 from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from broker.records.builder import build_batch
 from broker.records.reader import Record
@@ -57,6 +58,8 @@ class Producer:
             raise RefusedError(f"partition {partition} of topic {topic}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"the topic has {count} partitions")
         self._partition = partition
         self.partitions = count
+        self.described: MetadataResponseTopic | None = None
+        """Metadata that the caller has just read. It saves the next attempt a request."""
         self._next = random.randrange(count)
         self._sequences = [0] * count
         self._id, self._epoch = client.retry(self._identify)
@@ -99,7 +102,8 @@ class Producer:
 
         def attempt() -> None:
             leaders: dict[int, list[int]] = {}
-            for partition in self._client.topic(self._topic).partitions:
+            topic, self.described = self.described or self._client.topic(self._topic), None
+            for partition in topic.partitions:
                 if partition.partition_index in waiting:
                     leaders.setdefault(partition.leader_id, []).append(partition.partition_index)
             check(ErrorCode.LEADER_NOT_AVAILABLE if -1 in leaders else 0, f"topic {self._topic}: partitions {leaders.get(-1)} have no leader")
@@ -133,7 +137,8 @@ class Producer:
 
 
 def _size(record: Record) -> int:
-    return 32 + len(record.key or b"") + len(record.value or b"") + sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
+    headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers) if record.headers else 0
+    return 32 + len(record.key or b"") + len(record.value or b"") + headers
 
 
 def _first_batch(records: Iterable[Record], bytes_max: int) -> list[Record]:

@@ -1,4 +1,4 @@
-"""`chronik-server gateway`: serves the live feed, the console and the schema registry of a node, in a process of its own.
+"""`chronik-server gateway`: serves the live feed, console, schema registry, schema validation and REST proxy of a node.
 
 The node accepts the connections and passes them on (`admin_api.gateway`). So neither this work nor a crash can hold the node. A service is imported
 with its first connection. The process ends with the node.
@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any
 from broker.io.helper import become_helper
 from broker.io.interpreter import switch_threads_after
 from gateway.http import HttpServer
+from gateway.loop import Loop
 from gateway.node import Node
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from gateway.live.server import LiveServer
+    from gateway.validation import Validator
 
 log = logging.getLogger("chronik_server")
 
@@ -39,6 +41,8 @@ class Services:
         self._node = node
         self._registry = HttpServer(self._create_registry)
         self._console = HttpServer(self._create_console)
+        self._rest = HttpServer(self._create_rest)
+        self._validator: asyncio.Future[Validator] | None = None
 
     async def open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
         match handover["service"]:
@@ -48,6 +52,11 @@ class Services:
                 await self._console.open(connection, handover)
             case "registry":
                 await self._registry.open(connection, handover)
+            case "REST proxy":
+                await self._rest.open(connection, handover)
+            case "validation":
+                self._validator = self._validator or asyncio.ensure_future(asyncio.to_thread(self._create_validator))
+                await (await self._validator).open(connection)
 
     @cached_property
     def _live(self) -> LiveServer:
@@ -60,6 +69,17 @@ class Services:
         from gateway.console.app import create_app
 
         return create_app(self._node, self._registry.application)
+
+    def _create_rest(self) -> ASGIApp:
+        from gateway.rest.app import create_app
+
+        return create_app(self._node)
+
+    def _create_validator(self) -> Validator:
+        from gateway.registry.app import store_of
+        from gateway.validation import Validator
+
+        return Validator(store_of(self._node))
 
     def _create_registry(self) -> ASGIApp:
         from gateway.registry.app import create_app
@@ -111,5 +131,6 @@ def run() -> int:
         await asyncio.get_running_loop().create_future()
         del server
 
-    asyncio.run(serve())
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        runner.run(serve())
     return 0

@@ -10,6 +10,7 @@ from broker.mirror.source import Settings
 from broker.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, TOPIC_SETTINGS, topic_default, validate_topic_config
 from broker.settings.definition import format_value
+from broker.settings.schemas import SCHEMA_SETTINGS
 
 SET_FOR_TOPIC, NOT_SET = 1, 5
 """Sources of a value in DescribeConfigs. The others are settings of the broker."""
@@ -29,6 +30,10 @@ def settings_of_copy(described: Settings, defaults: Mapping[str, object], replic
         if definition is None:
             if one.config_source != NOT_SET:
                 differences.append(f"{name}={text} is left out: Chronik has no such setting")
+            continue
+        if name in SCHEMA_SETTINGS:
+            if one.config_source != NOT_SET:
+                differences.append(f"{name}={text} is left out: set it after the promotion, when the registry here has the schemas")
             continue
         text = _within_limits(name, text, replicas, differences)
         try:

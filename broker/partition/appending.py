@@ -167,6 +167,8 @@ class Appender:
             verified = verification.producer_id if verification is not None and verification.valid else -1
             try:
                 needs_preparing = not prepared and (config.compacted or bool(self._preparer.waiting))
+                if config.schemas is not None and not prepared and not needs_preparing:
+                    needs_preparing = not self._preparer.has_known_schemas(records, config.schemas)
                 result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared)
             except SequenceGapError as gap:
                 result = _EARLIER_MISSING if self._batches_may_be_missing() else self._definite_error(gap)
@@ -185,7 +187,7 @@ class Appender:
         if refusal is None:
             self.append(records, acks, done, verification, prepared=True)
             return
-        if refusal.error is ErrorCode.REQUEST_TIMED_OUT:
+        if refusal.error in (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS):
             self._remember_refusal()
         done(refusal)
 

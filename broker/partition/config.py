@@ -9,6 +9,7 @@ from broker.errors import KafkaError
 from broker.records.compression import CODEC_NAMES
 from broker.settings import TOPIC_SETTINGS, in_unit_of_topics
 from broker.settings.definition import SettingValue, parse
+from broker.settings.schemas import SchemaRules, schema_rules
 
 MAX_ENTRY_BYTES = 64 * 1024 * 1024
 """Limit of one Raft entry, and so of one produce request's records for a partition."""
@@ -53,6 +54,7 @@ class TopicConfig:
     throttled_followers: frozenset[str] = frozenset()
     max_record_bytes: int = ANY_RECORD_BYTES  # decompressed, in a compressed batch
     mirror: str = ""
+    schemas: SchemaRules | None = None
     closed: bool = False  # by the revert of a mirror
 
     @staticmethod
@@ -66,6 +68,7 @@ class TopicConfig:
         codec = source.text("compression.type", "producer")
         policy = [item.strip() for item in source.text("cleanup.policy", "delete").split(",")]
         return TopicConfig(
+            schemas=schema_rules(configs),
             max_message_bytes=source.number("max.message.bytes", 1_048_588, 0, MAX_ENTRY_BYTES),
             max_record_bytes=source.number("max.decompressed.message.bytes", ANY_RECORD_BYTES, 1, ANY_RECORD_BYTES),
             min_insync_replicas=source.number("min.insync.replicas", 1, 1, 32_767),

@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 from broker.errors import KafkaError
 from broker.partition.observer import Observe
 from broker.partition.read_cache import ReadCache
+from broker.partition.schemas import SchemaChecks
 from broker.partition.verification import Verify
 from broker.records.expansion import ExpansionLimit
 from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
@@ -67,6 +68,7 @@ class PartitionContext(NamedTuple):
     expansion: ExpansionLimit | None = None
     overfull: Callable[[], bool] = _never
     large_batch_error: Callable[[int], KafkaError | None] = _no_error  # why a size above 16 MiB cannot be one entry now
+    schemas: SchemaChecks | None = None
 
 
 class Watermarks:

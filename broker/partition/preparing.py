@@ -2,6 +2,7 @@
 
 Refuses malformed records, timestamps outside the topic's limits, and null keys in compacted topics. Corrects the largest timestamp in the header,
 offset deltas and the codec. Done for topics that compact, recompress or limit age or size of records, and for batches with a doubtful header.
+Where a topic validates schemas, a request with unknown schema ids also waits here for its verdict (`broker.partition.schemas`).
 
 This costs a decompression and a step per record, which other batches avoid. Everything but a small uncompressed batch runs on a thread, so that the
 loop is not blocked. A partition's requests stay in order. There is no timeout; the append afterwards fails if leadership was lost meanwhile.
@@ -17,11 +18,14 @@ from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult, RecordProblem
 from broker.partition.config import MAX_ENTRY_BYTES, TopicConfig
 from broker.partition.context import PartitionContext
+from broker.partition.schemas import Question
 from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchInfo, check_batches
 from broker.records.builder import rebuilt, renumbered
 from broker.records.compression import CompressionError, TooLargeError, compress, decompress
-from broker.records.contents import ANY_TIME, scan_records
+from broker.records.contents import ANY_TIME, RECORDS_PER_STEP, scan_records
 from broker.records.record_scan import RecordScan
+from broker.records.schema_scan import SchemaScan
+from broker.settings.schemas import SchemaRules
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
@@ -40,7 +44,20 @@ Then = Callable[[memoryview, AppendResult | None], None]
 class Preparation:
     """The work for one request. `run` may be called on any thread."""
 
-    __slots__ = ("_allowed", "_config", "_expand", "_left_bytes", "_max_batch_bytes", "_place", "records", "refusal", "size", "then")
+    __slots__ = (
+        "_allowed",
+        "_config",
+        "_expand",
+        "_left_bytes",
+        "_max_batch_bytes",
+        "_place",
+        "records",
+        "refusal",
+        "rules",
+        "schemas",
+        "size",
+        "then",
+    )
 
     def __init__(self, records: memoryview, config: TopicConfig, place: str, context: PartitionContext, then: Then) -> None:
         """`place`: topic and partition, for messages."""
@@ -48,6 +65,8 @@ class Preparation:
         self.size = len(records)
         self.refusal: AppendResult | None = None
         self.then = then
+        self.rules = config.schemas
+        self.schemas: SchemaScan | None = None
         self._config = config
         self._place = place
         self._left_bytes = DECOMPRESSED_BYTES_MAX if config.compression_codec else MAX_ENTRY_BYTES
@@ -94,6 +113,7 @@ class Preparation:
             problems += self._problems(scan, before)
             untimely = untimely or bool(scan.untimely)
             if not problems:
+                self._scan_schemas(plain, before, before + batch.record_count)
                 parts.append(self._corrected(sent, batch, plain, scan))
                 changed = changed or parts[-1] is not sent
             elif len(problems) >= PROBLEMS_MAX:
@@ -109,6 +129,12 @@ class Preparation:
             self.refusal = AppendResult(ErrorCode.INVALID_RECORD, message=text, problems=problems)
         elif changed:
             self.records = memoryview(parts[0] if len(parts) == 1 else bytearray().join(parts))
+
+    def _scan_schemas(self, plain: bytes, start: int, stop: int) -> None:
+        if self.schemas is not None:
+            position = 0
+            for first in range(start, stop, RECORDS_PER_STEP):
+                position = self.schemas.read(plain, position, first, min(first + RECORDS_PER_STEP, stop))
 
     def _problems(self, scan: RecordScan, before: int) -> list[RecordProblem]:
         """The refused records of a batch. `before`: the number of records in earlier batches of the request."""
@@ -135,24 +161,34 @@ class Preparer:
     Invariant: the first request of `waiting` is being prepared or answered. `then` is called once per request, in the order of `enter`.
     """
 
-    __slots__ = ("_context", "_place", "waiting")
+    __slots__ = ("_context", "_place", "_topic", "waiting")
 
     def __init__(self, context: PartitionContext, place: str) -> None:
         self._context = context
         self._place = place
+        self._topic = place.rpartition("-")[0]
         self.waiting: list[Preparation] = []
+
+    def has_known_schemas(self, records: memoryview, rules: SchemaRules) -> bool:
+        checks = self._context.schemas
+        return checks is not None and checks.passes_at_once(self._topic, rules, records)
 
     def enter(self, records: memoryview, config: TopicConfig, then: Then) -> None:
         """Call `then` when the records are ready or refused. This happens at once if the work is small and no request is waiting."""
         one = Preparation(records, config, self._place, self._context, then)
-        if not self.waiting and one.small:
+        if not self.waiting and one.small and (one.rules is None or self.has_known_schemas(records, one.rules)):
             one.run()
             then(one.records, one.refusal)
             return
         self.waiting.append(one)
         self._context.pending_bytes_changed(one.size)  # counts as pending
         if len(self.waiting) == 1:
-            self._context.run_on_thread(one, self._finished)
+            self._start(one)
+
+    def _start(self, one: Preparation) -> None:
+        if one.rules is not None and self._context.schemas is not None:
+            one.schemas = self._context.schemas.scan(self._topic, one.rules)
+        self._context.run_on_thread(one, self._finished)
 
     def _finished(self, error: BaseException | None) -> None:
         one = self.waiting[0]
@@ -161,10 +197,18 @@ class Preparer:
             one.refusal = AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR, message="the broker could not check the records; see its log")
         elif len(one.records) > one.size and self._context.overfull():
             one.refusal = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="too many decompressed records are waiting; nothing was appended")
+        checks = self._context.schemas
+        if one.refusal is None and checks is not None and one.rules is not None and one.schemas is not None and one.schemas.unknown:
+            checks.check(Question(self._topic, one.rules, one.schemas.unknown), self._answer)
+        else:
+            self._answer(one.refusal)
+
+    def _answer(self, refusal: AppendResult | None) -> None:
+        one = self.waiting[0]
         try:
-            one.then(one.records, one.refusal)
+            one.then(one.records, refusal)
         finally:
             del self.waiting[0]
             self._context.pending_bytes_changed(-one.size)
             if self.waiting:
-                self._context.run_on_thread(self.waiting[0], self._finished)
+                self._start(self.waiting[0])

@@ -105,7 +105,7 @@ def _encode(record: Record, base_timestamp: int, offset_delta: int) -> bytes:
             _field(record.key),
             _field(record.value),
             _varint(len(record.headers)),
-            *(_field(name.encode()) + _field(content) for name, content in record.headers),
+            b"".join(_field(name.encode()) + _field(content) for name, content in record.headers) if record.headers else b"",
         )
     )
     return _varint(len(body)) + body
@@ -116,6 +116,10 @@ def _field(content: bytes | None) -> bytes:
 
 
 def _varint(number: int) -> bytes:
+    if 0 <= number < 64:
+        return (number << 1).to_bytes()
+    if 0 <= number < 8192:
+        return ((number & 63) << 9 | 0x8000 | number >> 6).to_bytes(2)
     value = (number << 1) ^ (number >> 63)
     out = bytearray()
     while value > 0x7F:

@@ -6,6 +6,7 @@ Names, types, defaults and limits are Kafka's, except where `doc` says otherwise
 from __future__ import annotations
 
 from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
+from broker.settings.schemas import SCHEMA_SETTINGS
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""
@@ -331,4 +332,4 @@ _DEFINITIONS = (
     ),
 )
 
-TOPIC_SETTINGS: dict[str, SettingDefinition] = {definition.name: definition for definition in _DEFINITIONS}
+TOPIC_SETTINGS: dict[str, SettingDefinition] = {definition.name: definition for definition in _DEFINITIONS} | SCHEMA_SETTINGS

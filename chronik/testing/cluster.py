@@ -94,6 +94,8 @@ class Cluster:
         self.bootstrap_servers = ""
         self.schema_registry_url = ""
         """One URL for each node, separated by commas, as serializers take them."""
+        self.rest_proxy_urls: list[str] = []
+        """The REST proxy of each node, beginning with node 1."""
         self._settings = {name: _setting(value) for name, value in (settings or {}).items()}
         self._helper: Helper | None = None
         self._number = 0
@@ -106,6 +108,7 @@ class Cluster:
         started = found.call("start", nodes=self.nodes, settings=self._settings)
         self._helper, self._number, self.bootstrap_servers = found, started["cluster"], started["bootstrap_servers"]
         self.schema_registry_url = started["schema_registry_url"]
+        self.rest_proxy_urls = started["rest_proxy_urls"]
 
     def stop(self) -> None:
         """Kill the nodes and remove their data. May be called again."""

@@ -58,6 +58,8 @@ def check_relations(settings: Settings) -> None:
         return
     ports = {f"the port of listener {one.name}": one.port for one in settings.listeners} or {"kafka_port": settings.inputs.kafka_port}
     ports["admin_port"] = config.admin.port
+    if config.admin.rest_proxy_port:
+        ports["rest_proxy_port"] = config.admin.rest_proxy_port
     if config.admin.registry_port:
         ports["schema_registry_port"] = config.admin.registry_port
     if not settings.listeners or cluster_enabled(settings):

@@ -63,6 +63,7 @@ def _with_edited_file(config: NodeConfig, given: Mapping[str, object]) -> NodeCo
         "workers.listeners": msgspec.json.encode(config.listeners if first.name else ()).decode(),
         "admin_port": config.admin.port,
         "schema_registry_port": config.admin.registry_port,
+        "rest_proxy_port": config.admin.rest_proxy_port,
         "data_dir": str(config.data_dir),
         "cluster.enabled": True,
         "cluster.node_addr": join_address(config.raft_host, config.raft_port),

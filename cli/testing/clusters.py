@@ -128,7 +128,7 @@ class Cluster:
     def __init__(self, number: int, root: Path, count: int, settings: Mapping[str, str]) -> None:
         self.number = number
         self.directory = directory = root / f"cluster-{number}"
-        self._reserved = Reservation(4 * count)
+        self._reserved = Reservation(5 * count)
         ports = [self._reserved.ports[3 * i : 3 * i + 3] for i in range(count)]
         seeds = ",".join(f"{i + 1}@127.0.0.1:{raft}" for i, (_, raft, _) in enumerate(ports))
         self.settings = {"default.replication.factor": str(min(3, count)), **QUICK, **settings}
@@ -142,6 +142,7 @@ class Cluster:
                 "admin_host": "127.0.0.1",
                 "admin_port": admin,
                 "schema_registry_port": self._reserved.ports[-node_id],
+                "rest_proxy_port": self._reserved.ports[-count - node_id],
                 "advertised_host": "127.0.0.1",
                 "data_dir": str(place / "data"),
                 **({"cluster.node_addr": f"127.0.0.1:{raft}", "cluster.seed_nodes": seeds} if count > 1 else {}),
@@ -155,6 +156,10 @@ class Cluster:
     @property
     def bootstrap_servers(self) -> str:
         return ",".join(f"127.0.0.1:{node.kafka_port}" for node in self.nodes.values())
+
+    @property
+    def rest_proxy_urls(self) -> list[str]:
+        return [f"http://127.0.0.1:{node.flags['rest_proxy_port']}" for node in self.nodes.values()]
 
     @property
     def schema_registry_url(self) -> str:

@@ -62,7 +62,12 @@ class Helper:
             cluster.remove()
             raise
         self._clusters[cluster.number] = cluster
-        return {"cluster": cluster.number, "bootstrap_servers": cluster.bootstrap_servers, "schema_registry_url": cluster.schema_registry_url}
+        return {
+            "cluster": cluster.number,
+            "bootstrap_servers": cluster.bootstrap_servers,
+            "schema_registry_url": cluster.schema_registry_url,
+            "rest_proxy_urls": cluster.rest_proxy_urls,
+        }
 
     def _fork(self, nodes: int, settings: Mapping[str, str]) -> Cluster:
         self._made += 1

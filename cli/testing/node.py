@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from admin_api.gateway import Gateway
-from admin_api.registry import serve_registry
+from admin_api.registry import serve_registry, serve_rest_proxy
 from broker.config import NodeConfig
 from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
@@ -107,6 +107,8 @@ async def _run_node(commands: Commands, config: NodeConfig, on_ready: Any, serve
     def add_registry(node: Node) -> None:
         gateway = Gateway(lambda: node.diagnostics.gateway)
         serve_registry(gateway, socket.create_server((config.admin.host, config.admin.registry_port)), node.view, config.admin)
+        serve_rest_proxy(gateway, socket.create_server((config.admin.host, config.admin.rest_proxy_port)), node.view, config.admin)
+        node.base.schemas.ask = gateway.judge
         running.push_async_callback(gateway.stop)
 
     async with AsyncExitStack() as running:

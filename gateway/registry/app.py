@@ -29,12 +29,12 @@ class _Answer(JSONResponse):
 
 
 @cache
-def _store_of(node: Node) -> Store:
+def store_of(node: Node) -> Store:
     return Store(SchemasTopic(node.client()))
 
 
 def session_for(node: Node, caller: Caller) -> Session:
-    return Session(_store_of(node), node, caller)
+    return Session(store_of(node), node, caller)
 
 
 def codec_for(node: Node, caller: Caller) -> Codec:
@@ -44,7 +44,7 @@ def codec_for(node: Node, caller: Caller) -> Codec:
 
 def create_app(node: Node, store: Store | None = None) -> ASGIApp:
     app = FastAPI(openapi_url=None, default_response_class=_Answer, redirect_slashes=False)
-    app.state.node, app.state.store = node, store or _store_of(node)
+    app.state.node, app.state.store = node, store or store_of(node)
     for routes in (subjects.routes, schemas.routes, settings.routes):
         app.include_router(routes)
     for kind in (RegistryError, Refused, HTTPException, RequestValidationError, ClientDisconnect, RecursionError, Exception):

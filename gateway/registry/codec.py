@@ -39,7 +39,9 @@ class Decoded(NamedTuple):
 class Codec:
     """Remembers schemas, and ids that are unknown: make one for each command or request."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source, standard: bool = False) -> None:
+        """`standard`: see `Parsed.decode_standard`."""
+        self._standard = standard
         self._source = source
         self._find = lru_cache(SCHEMAS_MAX)(self._load)
 
@@ -69,7 +71,7 @@ class Codec:
         else:
             return None
         try:
-            value, message = parsed.decode(data[start:])
+            value, message = (parsed.decode_standard if self._standard else parsed.decode)(data[start:])
         except RecursionError:
             raise DataError(_TOO_DEEP) from None
         return Decoded(value, schema, message)

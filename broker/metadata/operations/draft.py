@@ -14,11 +14,12 @@ from broker import settings
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import AUTOMATIC_MAX, check_finalized
+from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
 from broker.security.acls import Acl
+from broker.settings.schemas import SCHEMA_SETTINGS
 from wal.entry import GroupId
 
 SETTINGS_BYTES_FREE = 4096
@@ -160,6 +161,11 @@ class Draft:
         if present + replicas > most:
             text = f"The cluster has {present} replicas; {replicas} more exceed its limit of {most}. Delete topics, or add brokers."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
+
+    def check_topic_features(self, configs: Mapping[str, str]) -> None:
+        """Refuse settings of a topic that a leader of an older version would ignore."""
+        if not SCHEMA_SETTINGS.keys().isdisjoint(configs):
+            check_finalized(self.image, RELEASE_0_3, "Schema validation", ErrorCode.INVALID_CONFIG)
 
     def check_settings(self, after: Mapping[str, str], before: Mapping[str, str]) -> None:
         """Raise KafkaError(POLICY_VIOLATION) if the settings of one topic or broker grow beyond their limit, or that of all together.

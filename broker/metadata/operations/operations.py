@@ -259,6 +259,7 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
             stored = kept | draft.policy.validate_topic_configs(
                 {key: value for key, value in updated.items() if value is not None and key not in kept}
             )
+            draft.check_topic_features(stored)
             check_own_settings(draft.image.topics[self.name], (key for key in updated if stored.get(key) != current.get(key)))
         elif self.resource_type == RESOURCE_BROKER:
             current = draft.image.broker_configs.get(self._broker(draft), {})

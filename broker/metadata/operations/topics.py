@@ -107,6 +107,7 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"The topic id {spec.topic_id.hex()} cannot be used.")
         configs = draft.policy.validate_topic_configs(spec.configs)
         draft.check_settings(configs, {})
+        draft.check_topic_features(configs)
         replicas = self._replicas(spec, draft)
         return r.TopicCreated(spec.name, spec.topic_id, partition_specs(image, replicas), configs, first_epoch(image, spec.name, spec.topic_id))
 

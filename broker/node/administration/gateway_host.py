@@ -35,6 +35,7 @@ class GatewayHost:
 
     def __init__(self, base: NodeBase, progress: Progress, access: HttpAccess, tunnels: Tunnels, questions: Mapping[str, Callable[..., Any]]) -> None:
         self.node_id = base.node_id
+        self.schemas = base.schemas
         self._base = base
         self._progress = progress
         self._access = access

@@ -24,6 +24,7 @@ from broker.metadata.operations.machine import MetadataMachine
 from broker.network.phases import Sampler
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
+from broker.partition.schemas import SchemaChecks
 from broker.records.reader import newest_timestamp
 from broker.settings import int_setting
 from broker.settings.live import LiveSettings, static_settings
@@ -68,6 +69,7 @@ class NodeBase:
         self.start_helper = partial(start, f"{self.directory}/{WORK_DIRECTORY}") if start is not None else None
         self.random = environment.random
         self.stats = NetworkStats(self.troubles)
+        self.schemas = SchemaChecks(self.clock.now_ms, self.troubles)
         self.sampler = Sampler()
         self.flush_ms = Histogram(FLUSH_BUCKETS_MS)
         self.slowest_flush = RecentMaximum(self.clock)

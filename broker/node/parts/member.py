@@ -101,6 +101,7 @@ class Member:
             observe=self.coordination.observe,
             verify=self.transactions.service.verifier.verify,
             run_on_thread=base.disk.submit_records,
+            schemas=base.schemas,
             expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
             overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
             large_batch_error=lambda size_bytes: large_batches.ask() or space_error(store, base.troubles, size_bytes),

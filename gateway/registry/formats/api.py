@@ -49,9 +49,17 @@ class Parsed(ABC):
     def decode(self, data: bytes) -> tuple[Any, str | None]:
         """The reverse of `encode`."""
 
+    def decode_standard(self, data: bytes) -> tuple[Any, str | None]:
+        """Like `decode`, for programs that expect Avro's own JSON: it names the type of an optional value, too."""
+        return self.decode(data)
+
     def validate(self, data: bytes) -> None:
         """Raise DataError unless the data that follows the schema id fits this schema."""
         self.decode(data)
+
+    def record_name(self, data: bytes) -> tuple[str, int]:
+        """The full name of the type of some data, or "", and how many of its first bytes select that type. Raises DataError."""
+        return "", 0
 
     def messages(self) -> list[str]:
         """The types that `encode` accepts as `message`."""

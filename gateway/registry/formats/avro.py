@@ -48,6 +48,9 @@ class AvroSchema(Parsed):
         is_text = re.fullmatch(r"[\w@/-][\w .@/-]*", word, re.ASCII) and word.strip("0123456789.e-")
         return bool(is_text) and word not in f"{self.resolved().lower()} true false null nan -infinity"
 
+    def record_name(self, data: bytes) -> tuple[str, int]:
+        return self.root.get("name", "") if isinstance(self.root, dict) else "", 0
+
     def check_new(self) -> None:
         self._check(self.root, "the schema")
 
@@ -82,6 +85,9 @@ class AvroSchema(Parsed):
 
     def decode(self, data: bytes) -> tuple[Any, None]:
         return avro_data.decode(data, self.root, self.names), None
+
+    def decode_standard(self, data: bytes) -> tuple[Any, None]:
+        return avro_data.decode(data, self.root, self.names, name_branches=True), None
 
 
 def _check_name(name: str) -> None:

@@ -28,11 +28,11 @@ _Decoder: Any = BinaryDecoder
 _Encoder: Any = BinaryEncoder
 
 
-def decode(data: bytes, schema: Any, names: Names) -> Any:
+def decode(data: bytes, schema: Any, names: Names, name_branches: bool = False) -> Any:
     if schema == "bytes":  # serializers write these without their length
         return data.decode("latin-1")
     try:
-        return _Reader(data, names).read_all(schema)
+        return _Reader(data, names, name_branches).read_all(schema)
     except (EOFError, ValueError, TypeError, IndexError, ArithmeticError, struct.error) as error:
         raise DataError(f"it is not Avro of this schema ({str(error) or 'it ends too early'})") from None
 
@@ -61,7 +61,8 @@ def _is_wrapped(choices: list[Type]) -> bool:
 
 
 class _Reader:
-    def __init__(self, data: bytes, names: Names) -> None:
+    def __init__(self, data: bytes, names: Names, name_branches: bool) -> None:
+        self._name_branches = name_branches
         self._data = data
         self._input = BytesIO(data)
         self._decoder = _Decoder(self._input)
@@ -84,7 +85,7 @@ class _Reader:
                 choices = branches(schema, self._names)
                 chosen = choices[self._size()]
                 value = self.read(chosen)
-                return {name_of(chosen): value} if value is not None and _is_wrapped(choices) else value
+                return {name_of(chosen): value} if value is not None and (self._name_branches or _is_wrapped(choices)) else value
             case "array":
                 return [self.read(schema["items"]) for count in iter(self._block, 0) for _ in range(count)]
             case "map":

@@ -56,6 +56,9 @@ class JsonSchema(Parsed):
         registry = _registry_of({name: other._exact for name, other in self._imported.items()})
         return validators.extend(self._draft, {"pattern": _pattern})(self._exact.contents, registry=registry)  # type: ignore[no-untyped-call]
 
+    def record_name(self, data: bytes) -> tuple[str, int]:
+        return str(self._document.get("title", "")) if isinstance(self._document, dict) else "", 0
+
     def check_new(self) -> None:
         try:
             self._draft.check_schema(self._document, format_checker=None)

@@ -85,12 +85,19 @@ class ProtobufSchema(Parsed):
     def messages(self) -> list[str]:
         return list(self._names.values())
 
-    def _read(self, data: bytes) -> Any:
+    def record_name(self, data: bytes) -> tuple[str, int]:
         rest = BytesIO(data)
+        return self._names[self._read_position(rest)], rest.tell()
+
+    def _read_position(self, rest: BytesIO) -> tuple[int, ...]:
         position = tuple(_read_varint(rest) for _ in range(min(_read_varint(rest), DEPTH_MAX))) or (0,)
         if position not in self._names:
             raise DataError(f"the schema has no message at position {list(position)}")
-        message = self._new(position)
+        return position
+
+    def _read(self, data: bytes) -> Any:
+        rest = BytesIO(data)
+        message = self._new(self._read_position(rest))
         try:
             message.ParseFromString(rest.read())
         except (DecodeError, ValueError) as error:

@@ -67,7 +67,7 @@ async def test_the_command_line_finds_the_local_token_and_changes_once(tmp_path,
 
 
 async def test_a_node_starts_although_it_cannot_write_its_token(tmp_path):
-    handle = await serve(view_of(True), None, None, None, AdminConfig("127.0.0.1", 0), tmp_path / "missing")
+    handle = await serve(view_of(True), None, None, FakeDiagnostics(), AdminConfig("127.0.0.1", 0), tmp_path / "missing")
     try:
         assert (await asyncio.to_thread(Admin(f"127.0.0.1:{handle.port}", 60).ask, "/admin/log")).status == 401
     finally:

@@ -6,6 +6,7 @@ import errno
 import json
 import re
 import socket
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -98,6 +99,8 @@ class FakeTasks:
 
 class FakeDiagnostics:
     """Knows one group, whose name contains a slash."""
+
+    gateway = SimpleNamespace(schemas=SimpleNamespace())
 
     async def groups(self):
         return [{"group": "a/b", "state": "Stable", "status": "ok", "lag": 0, "lag_ms": 0}]

@@ -78,6 +78,7 @@ async def test_dev_prints_readiness_reports_a_crash_and_stops(options, capsys):
     result = json.loads(printed.out)
     port = options.kafka_port
     assert result["bootstrap_servers"] == f"127.0.0.1:{port},127.0.0.1:{port + 10},127.0.0.1:{port + 20}"
+    assert result["nodes"][1].pop("rest_proxy").startswith("http://127.0.0.1:")
     assert result["nodes"][1].pop("schema_registry").startswith("http://127.0.0.1:")
     assert result["nodes"][1] == {
         "node_id": 2,

@@ -1,0 +1,87 @@
+"""Finds the keys and values of a batch that do not begin with a known schema id. The layout of a record is in `record_scan`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.records.record_scan import unsigned
+
+KEY: Final = 0
+VALUE: Final = 1
+
+
+class SchemaScan:
+    """`keys`, `values`: the accepted beginnings; None if that part is not checked. A schema id in a header counts as the beginning of its part.
+
+    `unknown`: (number of the record, KEY or VALUE, its first `bytes_max` bytes) for all others that are not null.
+    """
+
+    __slots__ = ("_bytes_max", "_keys", "_values", "unknown")
+
+    def __init__(self, keys: tuple[bytes, ...] | None, values: tuple[bytes, ...] | None, bytes_max: int) -> None:
+        self._keys = keys
+        self._values = values
+        self._bytes_max = bytes_max
+        self.unknown: list[tuple[int, int, bytes]] = []
+
+    def read(self, records: bytes, at: int, start: int, stop: int) -> int:
+        """Read the records `start` to `stop` from position `at`, and return the next. Raises IndexError or ValueError if they are malformed."""
+        keys, values = self._keys, self._values
+        for place in range(start, stop):
+            length = records[at]
+            if length < 0x80:
+                at += 1
+            elif records[at + 1] < 0x80:
+                length += (records[at + 1] << 7) - 0x80
+                at += 2
+            else:
+                length, at = unsigned(records, at)
+            end = at + (length >> 1)
+            at += 1
+            while records[at] >= 0x80:  # the timestamp
+                at += 1
+            at += 1
+            while records[at] >= 0x80:  # the offset
+                at += 1
+            key_length = records[at + 1]
+            key_at = at + 2
+            if key_length >= 0x80:
+                key_length, key_at = unsigned(records, at + 1)
+            key_end = key_at if key_length & 1 else key_at + (key_length >> 1)
+            length = records[key_end]
+            at = key_end + 1
+            if length >= 0x80:
+                if records[at] < 0x80:
+                    length += (records[at] << 7) - 0x80
+                    at += 1
+                else:
+                    length, at = unsigned(records, key_end)
+            value_end = at if length & 1 else at + (length >> 1)
+            if value_end >= end:
+                raise ValueError("the fields of a record do not match its length")
+            headers = records[value_end]
+            if keys is not None and not key_length & 1 and (headers or not records.startswith(keys, key_at, key_end)):
+                self._note(place, KEY, keys, _header(records, value_end, b"__key_schema_id") + records[key_at:key_end])
+            if values is not None and not length & 1 and (headers or not records.startswith(values, at, value_end)):
+                self._note(place, VALUE, values, _header(records, value_end, b"__value_schema_id") + records[at:value_end])
+            at = end
+        return at
+
+    def _note(self, place: int, part: int, known: tuple[bytes, ...], data: bytes) -> None:
+        if not data.startswith(known):
+            self.unknown.append((place, part, data[: self._bytes_max]))
+
+
+def _header(records: bytes, at: int, name: bytes) -> bytes:
+    """The value of the last header with this name; empty if there is none."""
+    found = b""
+    count, at = unsigned(records, at)
+    for _ in range(count >> 1):
+        length, at = unsigned(records, at)
+        wanted = records[at : at + (length >> 1)] == name
+        length, at = unsigned(records, at + (length >> 1))
+        end = at if length & 1 else at + (length >> 1)
+        if wanted:
+            found = records[at:end]
+        at = end
+    return found

@@ -1,0 +1,1 @@
+"""The REST proxy: Confluent's API v2, and producing by v3 (docs/adr/0094)."""

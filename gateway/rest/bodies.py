@@ -1,0 +1,88 @@
+"""Reads the JSON of requests, and writes that of responses."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+
+from client import exact_json
+from gateway.rest.errors import Code, RestError
+
+BODY_BYTES_MAX = 16 << 20
+V2, PLAIN = "application/vnd.kafka.v2+json", "application/json"
+MEDIA_TYPE = re.compile(r"application/(?:json|vnd\.kafka(?:\.(binary|json|avro|jsonschema|protobuf))?(?:\.v2)?\+json)")
+_OUTSIDE, _INSIDE = re.compile(rb'["{}]'), re.compile(rb'["\\]')
+
+Int32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+Shape = TypeVar("Shape")
+
+
+def format_of(request: Request) -> str:
+    """The format that Content-Type names. Refuses the types that a form of a web page can send."""
+    found = MEDIA_TYPE.fullmatch(request.headers.get("content-type", "").partition(";")[0].strip().lower())
+    if found is None:
+        example = PLAIN if request.scope["path"].startswith("/v3/") else "application/vnd.kafka.json.v2+json"
+        raise RestError(Code.MEDIA_TYPE, f"This Content-Type is not supported; send, for example, {example}")
+    return found[1] or "binary"
+
+
+async def read(request: Request) -> bytes:
+    body = bytearray()
+    async for piece in request.stream():
+        body += piece
+        _check_size(len(body))
+    if body:
+        format_of(request)
+    return bytes(body)
+
+
+def _check_size(size: int) -> None:
+    if size > BODY_BYTES_MAX:
+        raise RestError(Code.TOO_LARGE, f"The request has more than {BODY_BYTES_MAX >> 20} MiB; divide it")
+
+
+def parse(body: bytes, shape: type[Shape], code: Code = Code.INVALID) -> Shape:
+    """Numbers and booleans may be in quotes. `code`: for valid JSON of another shape."""
+    try:
+        return msgspec.convert(exact_json.loads(body or b"{}"), shape, strict=False)
+    except msgspec.ValidationError as error:
+        raise RestError(code, str(error)) from None
+    except (ValueError, RecursionError) as error:
+        raise RestError(Code.BAD_REQUEST, f"The request is not valid JSON: {error}") from None
+
+
+def answer(content: Any, media_type: str = V2, status: int = 200) -> Response:
+    return Response(status_code=204) if content is None else Response(exact_json.encode(content), status, media_type=media_type)
+
+
+class Splitter:
+    """Splits concatenated JSON objects that arrive in pieces. Reads each byte once. `rest`: what follows the last whole object."""
+
+    def __init__(self) -> None:
+        self.rest = bytearray()
+        self._position = self._depth = 0
+        self._in_string = False
+
+    def feed(self, piece: bytes) -> Iterator[bytes]:
+        _check_size(len(self.rest))
+        self.rest += piece
+        while found := (_INSIDE if self._in_string else _OUTSIDE).search(self.rest, self._position):
+            mark, self._position = found[0], found.end()
+            if mark == b"\\":
+                self._position += 1
+            elif mark == b'"':
+                self._in_string = not self._in_string
+            elif mark == b"{":
+                self._depth += 1
+            elif self._depth > 1:
+                self._depth -= 1
+            else:
+                yield bytes(self.rest[: self._position])
+                del self.rest[: self._position]
+                self._position = self._depth = 0
+        self._position = max(self._position, len(self.rest))

@@ -1,0 +1,91 @@
+"""Errors of the REST proxy, with the codes that clients know."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from aiokafka import errors as kafka
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect
+
+from broker.errors import ErrorCode
+from client.errors import DENIED, RETRIABLE, RefusedError, UnreachableError
+from gateway.node import Refused
+from gateway.registry.errors import DataError, RegistryError
+
+
+class Code(IntEnum):
+    """The first three digits are the HTTP status."""
+
+    BAD_REQUEST = 400
+    KAFKA_REFUSED = 40002
+    UNAUTHORIZED = 40101
+    DENIED = 40301
+    NOT_FOUND = 404
+    NO_TOPIC = 40401
+    NO_PARTITION = 40402
+    NO_CONSUMER = 40403
+    OTHER_FORMAT = 40601
+    NAME_TAKEN = 40902
+    ILLEGAL_STATE = 40903
+    TOO_LARGE = 413
+    MEDIA_TYPE = 415
+    INVALID = 422
+    NO_KEY_SCHEMA = 42201
+    NO_VALUE_SCHEMA = 42202
+    CONVERSION = 42203
+    CONSUMER_SETTINGS = 42204
+    BAD_SCHEMA = 42205
+    TOO_MANY = 429
+    KAFKA = 50002
+    RETRIABLE = 50003
+
+
+class RestError(Exception):
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(message.encode(errors="backslashreplace").decode())
+        self.code = int(code)
+        self.status = int(str(self.code)[:3])
+
+
+EXPECTED = (
+    RestError,
+    Refused,
+    RefusedError,
+    UnreachableError,
+    RegistryError,
+    DataError,
+    kafka.KafkaError,
+    TimeoutError,
+    HTTPException,
+    ClientDisconnect,
+)
+_BY_KAFKA_CODE: dict[int, Code] = {
+    **dict.fromkeys(DENIED, Code.DENIED),
+    **dict.fromkeys((*RETRIABLE, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.BROKER_ID_NOT_REGISTERED), Code.RETRIABLE),
+    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: Code.NO_TOPIC,
+    ErrorCode.MESSAGE_TOO_LARGE: Code.TOO_LARGE,
+}
+
+
+def translate(error: Exception) -> RestError:
+    match error:
+        case RestError():
+            return error
+        case Refused():
+            return RestError({"unauthorized": Code.UNAUTHORIZED, "forbidden": Code.DENIED}.get(error.code, 503), f"{error}; {error.hint}")
+        case RefusedError():
+            return RestError(_BY_KAFKA_CODE.get(error.code, Code.KAFKA_REFUSED), str(error))
+        case UnreachableError() | TimeoutError():
+            return RestError(Code.RETRIABLE, str(error) or "The cluster did not answer in time; try again")
+        case RegistryError():
+            return RestError({403: Code.DENIED, 500: Code.RETRIABLE}.get(error.status, Code.BAD_SCHEMA), str(error))
+        case DataError():
+            return RestError(Code.CONVERSION, str(error))
+        case kafka.IllegalStateError() | kafka.CommitFailedError() | kafka.NoOffsetForPartitionError() | kafka.OffsetOutOfRangeError():
+            return RestError(Code.ILLEGAL_STATE, str(error))
+        case kafka.KafkaError():
+            return RestError(_BY_KAFKA_CODE.get(getattr(error, "errno", 0), Code.RETRIABLE if error.retriable else Code.KAFKA), str(error))
+        case HTTPException():
+            return RestError(error.status_code, f"HTTP {error.status_code} {error.detail}")
+    return RestError(500, "The REST proxy has failed; see the log of this node")

@@ -1,0 +1,77 @@
+"""Brokers, topics, partitions and the id of the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from client import offsets, topics
+from client.client import Client
+from gateway.rest.bodies import PLAIN, V2, answer
+from gateway.rest.errors import Code, RestError
+
+
+def _partitions(client: Client, topic: str) -> list[dict[str, Any]]:
+    return [
+        {
+            "partition": one.partition_index,
+            "leader": one.leader_id,
+            "replicas": [{"broker": node, "leader": node == one.leader_id, "in_sync": node in one.isr_nodes} for node in one.replica_nodes],
+        }
+        for one in sorted(client.topic(topic).partitions, key=lambda one: one.partition_index)
+    ]
+
+
+def _topic(client: Client, topic: str) -> Any:
+    partitions = _partitions(client, topic)
+    return {"name": topic, "configs": {row["name"]: row["value"] for row in topics.settings(client, "topic", topic)}, "partitions": partitions}
+
+
+def _partition(client: Client, topic: str, partition: int) -> Any:
+    found = _partitions(client, topic)
+    if partition >= len(found):
+        raise RestError(Code.NO_PARTITION, f"Partition {partition} not found: topic {topic} has {len(found)} partitions")
+    return found[partition]
+
+
+def _offsets(client: Client, topic: str, partition: int) -> Any:
+    _partition(client, topic, partition)
+    ends = {"beginning_offset": offsets.EARLIEST, "end_offset": offsets.LATEST}
+    return {name: offsets.list_offsets(client, {(topic, partition): end})[topic, partition] for name, end in ends.items()}
+
+
+def _cluster(client: Client, cluster: str | None = None) -> Any:
+    own = client.cluster_id or client.metadata([]).cluster_id
+    if cluster not in (None, own):
+        raise RestError(Code.NOT_FOUND, f"Cluster {cluster} not found; the id of this one is {own}")
+    return {"kind": "KafkaCluster", "cluster_id": own}
+
+
+def check_cluster(request: Request) -> None:
+    with request.app.state.writers.borrow(request.user) as writer:
+        _cluster(writer.client, request.path_params["cluster"])
+
+
+def _get(path: str, find: Callable[..., Any], media_type: str = V2) -> Route:
+    def respond(request: Request) -> Response:
+        with request.app.state.writers.borrow(request.user) as writer:
+            return answer(find(writer.client, **request.path_params), media_type)
+
+    return Route(path, respond)
+
+
+routes = [
+    _get("/", lambda client: {}),
+    _get("/brokers", lambda client: {"brokers": sorted(one.node_id for one in client.metadata([]).brokers)}),
+    _get("/topics", lambda client: sorted(one.name for one in client.metadata().topics if not one.is_internal)),
+    _get("/topics/{topic}", _topic),
+    _get("/topics/{topic}/partitions", _partitions),
+    _get("/topics/{topic}/partitions/{partition:int}", _partition),
+    _get("/topics/{topic}/partitions/{partition:int}/offsets", _offsets),
+    _get("/v3/clusters", lambda client: {"kind": "KafkaClusterList", "data": [_cluster(client)]}, PLAIN),
+    _get("/v3/clusters/{cluster}", _cluster, PLAIN),
+]

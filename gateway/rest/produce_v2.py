@@ -1,0 +1,81 @@
+"""POST /topics/T and /topics/T/partitions/P. All records are converted before the first is written."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct
+from starlette.concurrency import run_in_threadpool
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from broker.records.reader import Record
+from gateway.registry.errors import DataError
+from gateway.rest.bodies import Int32, answer, format_of, parse, read
+from gateway.rest.errors import Code, RestError
+from gateway.rest.formats import SCHEMA_TYPES, Converter
+from gateway.rest.writing import Outcome
+
+RECORDS_MAX = 100_000
+
+
+class _Record(Struct, forbid_unknown_fields=True):
+    key: Any = None
+    value: Any = None
+    partition: Int32 | None = None
+
+
+class _Body(Struct):
+    records: Annotated[list[_Record], Meta(min_length=1, max_length=RECORDS_MAX)]
+    key_schema: str | None = None
+    key_schema_id: Int32 | None = None
+    value_schema: str | None = None
+    value_schema_id: Int32 | None = None
+
+
+async def produce(request: Request) -> Response:
+    return await run_in_threadpool(_produce, request, format_of(request), await read(request))
+
+
+def _produce(request: Request, form: str, data: bytes) -> Response:
+    body, topic = parse(data, _Body), request.path_params["topic"]
+    converter = Converter(request.app.state.node, request.user)
+    key_id, keys = _encode(converter, body, topic, form, "key")
+    value_id, values = _encode(converter, body, topic, form, "value")
+    now_ms, in_path = round(1000 * time.time()), request.path_params.get("partition")
+    records = [Record(0, now_ms, key, value) for key, value in zip(keys, values, strict=True)]
+    with request.app.state.writers.borrow(request.user) as writer:
+        outcomes = writer.write(topic, records, [one.partition if in_path is None else in_path for one in body.records])
+    denied = any(isinstance(one, RestError) and one.code == Code.DENIED for one in outcomes)
+    return answer({"offsets": list(map(_shown, outcomes)), "key_schema_id": key_id, "value_schema_id": value_id}, status=403 if denied else 200)
+
+
+def _encode(converter: Converter, body: _Body, topic: str, form: str, part: str) -> tuple[int | None, list[bytes | None]]:
+    """The schema id and the bytes of all keys, or of all values."""
+    values, schema_id = [getattr(one, part) for one in body.records], None
+    if form in SCHEMA_TYPES:
+        schema_id, text = getattr(body, f"{part}_schema_id"), getattr(body, f"{part}_schema")
+        if schema_id is None and text:
+            schema_id = converter.register(f"{topic}-{part}", form, text).id
+        if schema_id is None and any(one is not None for one in values):
+            code = Code.NO_KEY_SCHEMA if part == "key" else Code.NO_VALUE_SCHEMA
+            raise RestError(code, f"The request has {part}s, but no {part}_schema or {part}_schema_id")
+    encoded = []
+    for place, value in enumerate(values):
+        try:
+            encoded.append(converter.encode(value, form, schema_id))
+        except DataError as error:
+            raise DataError(f"records[{place}].{part}: {error}. Nothing was written.") from None
+    return schema_id, encoded
+
+
+def _shown(outcome: Outcome) -> dict[str, Any]:
+    if isinstance(outcome, RestError):
+        code = outcome.code if outcome.code in (Code.DENIED, Code.RETRIABLE) else Code.KAFKA
+        return {"partition": None, "offset": None, "error_code": code, "error": str(outcome)}
+    return {"partition": outcome[0], "offset": outcome[1], "error_code": None, "error": None}
+
+
+routes = [Route(path, produce, methods=["POST"]) for path in ("/topics/{topic}", "/topics/{topic}/partitions/{partition:int}")]
