@@ -31,7 +31,7 @@ def serve_rest_proxy(gateway: Gateway, port: socket.socket, view: ClusterView, c
 
 def _serve(gateway: Gateway, service: str, port: socket.socket, view: ClusterView, config: AdminConfig) -> None:
     # Applications reach this port, so the exceptions that an operator makes for the admin port do not apply.
-    strict = replace(config, authentication=True, trust_loopback=False, logins=True)
+    strict = replace(config, authentication=True, trust_loopback=False)
     gateway.answers["identify"] = partial(_caller, view, strict)
     gateway.listen(service, port, {"tls": config.tls and asdict(config.tls)})
 
@@ -41,9 +41,9 @@ async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any
     secured = view.secured()
     if secured is None:
         raise Refused("no_leader", "this node is not ready", "try again, or use another node")
+    if config.tls is not None and config.tls.checks_clients and not certificate and not (secured and config.logins):
+        raise Refused("unauthorized", "this registry needs a client certificate", "send one of an authority in admin.tls_client_ca_file")
     if not secured:
-        if config.tls is not None and config.tls.checks_clients and not certificate:
-            raise Refused("unauthorized", "this registry needs a client certificate", "send one of an authority in admin.tls_client_ca_file")
         if any(name == "origin" for name, _ in headers):
             raise Refused("forbidden", "web pages may not use a registry without logins", "use the console, or leave out the header Origin")
         return Caller(ANONYMOUS, request["client"][0], unlimited=True)
@@ -51,7 +51,7 @@ async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any
 
     encoded = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
     scope = {**request, "type": "http", "query_string": b"", "headers": encoded, "certificate": bytes.fromhex(certificate)}
-    found = await Gate.of_node(view, config).identify(scope)
+    found = await Gate.of_node(view, replace(config, logins=True)).identify(scope)
     if not found.operator and not found.user:
         audit.write(f"{request['method']} {request['path']}", audit.REFUSED, "", found.host, reason="no login")
         raise Refused("unauthorized", "this cluster needs a login", "send a user and its password (basic.auth.user.info, --user), or a token")

@@ -4,6 +4,7 @@ import shutil
 import ssl
 import subprocess
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -125,3 +126,12 @@ def test_the_http_ports_are_no_way_around_the_audience_of_a_listener(audiences):
 def test_plain_with_unreadable_users_accepts_nobody():
     env = {"KAFKA_LISTENERS": "SASL_PLAINTEXT://:9092", "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN,SCRAM-SHA-256", "KAFKA_CLIENT_USERS": "a"}
     assert [(one.mechanisms, one.plain_users) for one in load({"kafka_setup": True}, env, None).listeners] == [(("SCRAM-SHA-256",), {})]
+
+
+@pytest.mark.parametrize(("logins", "ca_file", "certificate"), [(True, "b", ""), (False, "", ""), (False, "b", "30")])
+async def test_admin_logins_decides_whether_a_password_replaces_the_certificate(logins, ca_file, certificate):
+    view = SimpleNamespace(secured=lambda: True, access=SimpleNamespace(log_in=AsyncMock(return_value="a")))
+    request = {"client": ("::1", 1)}, [["authorization", "Basic YTpi"]]
+    assert (await _caller(view, AdminConfig(tls=TlsConfig("a", ca_file=ca_file), logins=logins), *request, certificate)).user == "a"
+    with pytest.raises(Refused, match="client certificate"):
+        await _caller(view, AdminConfig(tls=TlsConfig("a", ca_file="b"), logins=False), *request, "")
