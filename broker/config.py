@@ -180,6 +180,8 @@ class ListenerConfig:
     """Why it is not opened, as "what; what to do"."""
     issuer: Issuer | None = None
     """Set exactly if `mechanisms` has OAUTHBEARER."""
+    unusable: tuple[str, ...] = ()
+    """Mechanisms that are not offered, because their settings cannot be enforced."""
 
     @property
     def why_closed(self) -> str:

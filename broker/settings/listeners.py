@@ -136,7 +136,7 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
         users = {}  # a setting of the cluster can still switch PLAIN on
     for mechanism, why in unusable.items():
         warn(f"listener {listener.name} does not offer {mechanism}: {why}")
-    return replace(listener, mechanisms=mechanisms, plain_users=users, lifetimes_ms=lifetimes_ms, issuer=issuer)
+    return replace(listener, mechanisms=mechanisms, plain_users=users, lifetimes_ms=lifetimes_ms, issuer=issuer, unusable=tuple(unusable))
 
 
 def _client_auth(listener: ListenerConfig, given: Given, default: str, warn: Warn) -> str:

@@ -168,6 +168,9 @@ class Health:
             found.append(Problem("failed", UNHEALTHY, text, "see the end of its log", node))
         action = "correct its settings or remove it from listeners, and restart the node"
         found += [Problem("listener_closed", UNHEALTHY, one.why_closed, action, node) for one in base.config.listeners if one.closed]
+        action = "the log of its start has the reason; correct that or remove it from sasl.enabled.mechanisms, and restart the node"
+        unusable = [f"listener {one.name} does not offer {mechanism}" for one in base.config.open_listeners for mechanism in one.unusable]
+        found += [Problem("mechanism_unusable", DEGRADED, text, action, node) for text in unusable]
         flushing_ms = progress.member.driver.flushing.running_ms if progress.member is not None else 0
         found += [msgspec.structs.replace(problem, node_id=node) for problem in self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])]
         if base.memory.lasting:

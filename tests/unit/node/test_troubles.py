@@ -4,6 +4,7 @@ import asyncio
 import errno
 import logging
 import random
+from dataclasses import replace
 from functools import partial
 
 import httpx
@@ -20,6 +21,7 @@ from broker.coordinator.transactions.machine import STATE_BYTES_MAX, Transaction
 from broker.io import audit
 from broker.node.health.error_watch import REPEATED, ErrorWatch
 from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_problems, trouble_problems
+from broker.settings.listeners import build_listeners
 from tests.unit.handlers import fakes
 from tests.unit.handlers.group_world import GroupWorld, join
 from tests.unit.node import test_status
@@ -162,3 +164,11 @@ async def test_an_admin_port_that_stays_busy(monkeypatch, troubles):
         seen.append(((await slow).status_code, codes_at(troubles, 120_000)))
     await handle.stop()
     assert seen == [(503, []), (503, ["repeated_errors"]), (200, [])]
+
+
+@pytest.mark.parametrize(("other", "shown"), [("OAUTHBEARER", True), ("SCRAM-SHA-256", False)])
+def test_an_unusable_mechanism_is_a_problem(node, other, shown):
+    listeners = build_listeners({"listeners": "SASL_PLAINTEXT://:9092", "sasl.enabled.mechanisms": f"PLAIN,{other}"}, None, print)
+    node.base.config = replace(node.base.config, listeners=tuple(listeners))
+    health = str(test_status.run(node).health())
+    assert ("mechanism_unusable" in health, f"does not offer {other}" in health) == (shown, shown)
