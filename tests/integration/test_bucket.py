@@ -1,0 +1,102 @@
+"""The bucket layer on a directory and on a MinIO that the tests start on loopback."""
+
+import os
+import random
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from uuid import uuid4
+
+import pytest
+
+from broker.config import RemoteConfig
+from broker.remote.bucket import BucketError, MissingObject, open_bucket, problems_of
+from broker.remote.owner import check_rights, claim
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    program = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio") or pytest.skip("minio is not installed")
+    home = tmp_path_factory.mktemp("minio")
+    (home / "data/test").mkdir(parents=True)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    config = RemoteConfig(url="s3://test", endpoint=f"http://{address}", region="us-east-1", access_key="testkey", secret_key="testsecret")
+    env = {"HOME": str(home), "PATH": os.environ["PATH"], "MINIO_ROOT_USER": config.access_key, "MINIO_ROOT_PASSWORD": config.secret_key}
+    env |= dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off") | {"AWS_EC2_METADATA_DISABLED": "true"}
+    command = [program, "server", home / "data", "--address", address, "--certs-dir", home / "certs", "--quiet"]
+    with pytest.MonkeyPatch.context() as patch, subprocess.Popen(command, env=env) as server:
+        try:
+            patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+            deadline = time.monotonic() + 40
+            while reason := failure(open_bucket(config).list):
+                assert server.poll() is None and time.monotonic() < deadline, reason
+                time.sleep(0.1)
+            yield config
+        finally:
+            server.kill()
+
+
+@pytest.fixture(params=["directory", "minio"])
+def bucket(request, tmp_path):
+    if request.param == "directory":
+        return open_bucket(RemoteConfig(url=f"file://{tmp_path}/a bucket"))
+    return open_bucket(replace(request.getfixturevalue("minio"), url=f"s3://test/{uuid4().hex}"))
+
+
+def failure(call, *arguments):
+    try:
+        call(*arguments)
+    except BucketError as error:
+        return str(error)
+    return ""
+
+
+def test_random_steps_match_a_dictionary(bucket):
+    rng, model = random.Random(1), {}
+    for _ in range(50):
+        name, data, step = rng.choice(["t/a", "t/b/c", "t-1/a"]), rng.choice([b"abcdef", b"0123456789"]), rng.randrange(3)
+        if step == 0:
+            bucket.put(name, data)
+            model[name] = data
+        elif step == 1:
+            assert bucket.create(name, data) == (model.setdefault(name, data) == data)
+        else:
+            bucket.delete([name])
+            model.pop(name, None)
+        assert [one[:2] for one in bucket.list("t")] == sorted((key, len(value)) for key, value in model.items() if key.startswith("t/"))
+        if name in model:
+            assert (bucket.get(name), bucket.get(name, 2), bucket.get(name, 1, 4)) == (model[name], model[name][2:], model[name][1:4])
+            assert name in failure(bucket.get, name, 1, 11)
+        else:
+            with pytest.raises(MissingObject, match=name):
+                bucket.get(name)
+
+
+def test_one_of_four_racing_clusters_gets_the_prefix(bucket):
+    with ThreadPoolExecutor(4) as pool:
+        errors = list(pool.map(lambda name: failure(claim, bucket, name), "abcd"))
+    winner = "abcd"[errors.index("")]
+    assert sum(f"belongs to cluster '{winner}'" in error for error in errors) == 3
+    claim(bucket, winner)
+
+
+def test_check_leaves_nothing_behind(bucket):
+    check_rights(bucket, "x")
+    assert not bucket.list()
+
+
+def test_wrong_key_is_reported_but_not_shown(minio):
+    error = failure(check_rights, open_bucket(replace(minio, secret_key="wrongsecret")), "x")
+    assert error.startswith("cannot write s3://test/checks/x")
+    assert "wrongsecret" not in error
+
+
+@pytest.mark.parametrize("url", ["bucket", "s3://", "s3://[", "file://relative", "s3://key:hush@bucket", "az://bucket?sig=hush"])
+def test_bad_url_is_refused_but_not_shown(url):
+    (problem,) = problems_of(RemoteConfig(url=url))
+    assert "hush" not in problem
