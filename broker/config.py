@@ -299,6 +299,16 @@ class AuditConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class RemoteConfig:
+    SECTION = "remote"
+    url: str = key(Kind.TEXT, "", "Bucket and prefix: s3://, gs://, az:// or file://. `config check` tries it.")
+    endpoint: str = key(Kind.TEXT, "", "For s3://: the URL of a store other than Amazon's.")
+    region: str = key(Kind.TEXT, "", "For s3://: the region of the bucket.")
+    access_key: str = key(Kind.TEXT, "", "For s3://: the id of the key; unset: the AWS variables or the role of the machine.", secret=True)
+    secret_key: str = key(Kind.TEXT, "", "For s3://: the secret of the key.", secret=True)
+
+
+@dataclass(frozen=True, slots=True)
 class WorkersConfig:
     SECTION = "workers"
     count: str = key(Kind.COUNT, "1", "Worker processes, each a broker of its own; auto: one per core.", env=("CLUSTER_WORKERS", "WORKERS"))
@@ -367,6 +377,7 @@ class NodeConfig:
     issuer: Issuer | None = None
     """Of bearer tokens, from the settings without a listener's prefix."""
     workers: WorkersConfig = field(default_factory=WorkersConfig)
+    remote: RemoteConfig = field(default_factory=RemoteConfig)
     worker: int | None = None
     """The number of this worker, if a supervisor has started the process."""
     source: tuple[str, dict[str, Value]] | None = field(default=None, repr=False, compare=False)

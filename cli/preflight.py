@@ -9,6 +9,8 @@ from functools import partial
 from broker.config import NodeConfig
 from broker.errors import TlsError
 from broker.network.tls import Certificates
+from broker.remote.bucket import BucketError, open_bucket
+from broker.remote.owner import check_rights
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import StartError, check_port
 from cli.start import check_directory, check_not_kafkas, has_workers
@@ -19,7 +21,7 @@ def check_machine(settings: Settings) -> None:
     """Raise ConfigError with all that would stop a start here, except ports that are in use."""
     config = node_config(settings)
     hosts = {*(one.host for one in config.open_listeners), config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
-    checks: list[Callable[[], object]] = [partial(_check_data, settings, config)]
+    checks: list[Callable[[], object]] = [partial(_check_data, settings, config), partial(_check_bucket, config)]
     checks += [
         partial(Certificates, tls) for tls in (*(one.tls for one in config.open_listeners), config.network.tls, config.admin.tls) if tls is not None
     ]
@@ -28,7 +30,7 @@ def check_machine(settings: Settings) -> None:
     for check in checks:
         try:
             check()
-        except (ConfigError, StartError, TlsError) as error:
+        except (BucketError, ConfigError, StartError, TlsError) as error:
             problems.append(str(error))
     if problems:
         raise ConfigError(problems)
@@ -52,3 +54,8 @@ def _check_data(settings: Settings, config: NodeConfig) -> None:
         workers.check_limits(config)
         workers.check_memory(config, number)
         check_volume(config.data_dir, number)
+
+
+def _check_bucket(config: NodeConfig) -> None:
+    if config.remote.url:
+        check_rights(open_bucket(config.remote), os.urandom(16).hex())

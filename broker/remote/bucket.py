@@ -92,7 +92,7 @@ class Bucket:
         for path in (Path(name), *Path(name).parents):
             descriptor = os.open(self._directory / path, os.O_RDONLY)
             try:
-                os.fsync(descriptor)
+                os.fsync(descriptor)  # noqa: TID251 - a failure here is one of the bucket, not of the log
             finally:
                 os.close(descriptor)
 

@@ -10,6 +10,7 @@ import msgspec
 from broker.config import (
     NodeConfig,
 )
+from broker.remote.bucket import problems_of
 from broker.security.principals import parse_rules
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.resolve import KAFKA_RULES, as_given, data_dir, node_tls, parse_seed, principal_rules, split_address
@@ -42,6 +43,7 @@ def check_relations(settings: Settings) -> None:
     if segment % BLOCK_BYTES:
         nearest_size = segment - segment % BLOCK_BYTES
         problems.append(f"cluster.storage.wal_segment_size ({segment}) must be a multiple of {BLOCK_BYTES}; write {nearest_size}")
+    problems.extend(problems_of(config.remote))
     _check_wal_dir(settings)
     _check_protection(settings, config)
     problems.extend(
