@@ -100,6 +100,11 @@ def _bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int]:
 
 def _varint(data: bytes, position: int) -> tuple[int, int]:
     """Decode a zigzag varint of at most ten bytes. Returns (value, next position)."""
+    if position < len(data) and (value := data[position]) < 0x80:  # most numbers have one byte
+        return (value >> 1) ^ -(value & 1), position + 1
+    if position + 1 < len(data) and data[position + 1] < 0x80:
+        value = data[position] & 0x7F | data[position + 1] << 7
+        return (value >> 1) ^ -(value & 1), position + 2
     value = shift = 0
     for position in range(position, min(position + 10, len(data))):  # noqa: B020
         byte = data[position]

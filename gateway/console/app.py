@@ -14,7 +14,7 @@ from admin_api.answers import error
 from broker.records.reader import RecordError
 from client.connection import UnsupportedApiError
 from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
-from gateway.console.routes import access, cluster, groups, producing, records, schemas, topics
+from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, topics
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError
 
@@ -30,7 +30,7 @@ _EXPECTED = (Refused, RefusedError, UnreachableError, UnsupportedApiError, Regis
 def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     app = FastAPI(openapi_url=None, redirect_slashes=False)
     app.state.node, app.state.registry = node, registry
-    for module in (cluster, topics, records, producing, groups, schemas, access):
+    for module in (cluster, brokers, topics, records, producing, groups, schemas, access):
         app.include_router(module.routes, prefix="/console/api")
     app.mount("/console", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
     for kind in (*_EXPECTED, HTTPException, RequestValidationError, Exception):

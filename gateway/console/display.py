@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel
 
 from broker.records.reader import Record
 from client import exact_json
+from gateway.console.views import View, text_of
 from gateway.console.visit import Int, Visit
+from gateway.live.filters import Contents, Part
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
 
 if TYPE_CHECKING:
     from gateway.registry.codec import Codec
 
-Part = Literal["key", "value"]
 PARTS: tuple[Part, ...] = ("key", "value")
 
 
@@ -32,6 +33,10 @@ class Typed(BaseModel):
 
 def schema_header(part: Part) -> str:
     return f"__{part}_schema_id"
+
+
+def _has_schema_header(record: Record, part: Part) -> bool:
+    return bool(record.headers) and schema_header(part) in dict(record.headers)
 
 
 def plain(data: bytes | None, characters_max: int) -> dict[str, Any]:
@@ -54,10 +59,12 @@ def _json(value: Any) -> bytes:
     return exact_json.dumps(value).encode(errors="backslashreplace")
 
 
-class Display:
+class Display(Contents):
     """For one request. The libraries for schemas are imported with the first record that names one."""
 
-    def __init__(self, visit: Visit) -> None:
+    def __init__(self, visit: Visit, key_view: View = "auto", value_view: View = "auto") -> None:
+        self._views = {"key": key_view, "value": value_view}
+        self._is_literal = lru_cache(self._stores_literally)
         self._visit = visit
         self._registry_failure = ""
 
@@ -70,7 +77,7 @@ class Display:
     def decode(self, record: Record, part: Part) -> dict[str, Any]:
         """Has "value", "schema_id" and "message"; or "problem"; or nothing if the record names no schema."""
         data = getattr(record, part)
-        if not self._visit.terms.registry or data is None or not (data[:1] == b"\0" or schema_header(part) in dict(record.headers)):
+        if not self._visit.terms.registry or data is None or not (data[:1] == b"\0" or _has_schema_header(record, part)):
             return {}
         if self._registry_failure:
             return {"problem": self._registry_failure}
@@ -83,20 +90,46 @@ class Display:
         return {"value": found.value, "schema_id": found.schema.id, "message": found.message} if found else {}
 
     def show(self, record: Record, part: Part, characters_max: int) -> dict[str, Any]:
-        data, decoded = getattr(record, part), self.decode(record, part)
+        data, view = getattr(record, part), self._views[part]
+        if view != "auto" and data is not None:
+            try:
+                return _shown(view, text_of(data[:characters_max] if view == "hex" else data, view), len(data), characters_max)
+            except ValueError as error:
+                return plain(data, characters_max) | {"problem": str(error)}
+        decoded = self.decode(record, part)
         if "value" in decoded:
             return _shown("schema", _json(decoded.pop("value")).decode(), len(data), characters_max) | decoded
         return plain(data, characters_max) | decoded
 
-    def for_filters(self, record: Record) -> Record:
-        """The record with JSON in place of what a schema has encoded."""
-        for part in PARTS:
-            if "value" in (decoded := self.decode(record, part)):
-                value = decoded["value"]
-                change: dict[str, Any] = {part: value.encode(errors="replace") if isinstance(value, str) else _json(value)}
-                record = record._replace(**change)
+    def content(self, record: Record, part: Part) -> bytes | None:
+        """The chosen view, or JSON in place of what a schema has encoded."""
+        data, view = record.key if part == "key" else record.value, self._views[part]
+        if view != "auto" and data is not None:
+            try:
+                return text_of(data, view).encode()
+            except ValueError:
+                return data
+        if "value" in (decoded := self.decode(record, part)):
+            value = decoded["value"]
+            return value.encode(errors="replace") if isinstance(value, str) else _json(value)
         self.check_registry()
-        return record
+        return data
+
+    def contains(self, record: Record, part: Part, word: str) -> bool:
+        """Rules out most records by their bytes, because decoding is slow."""
+        data = record.key if part == "key" else record.value
+        if data and self._views[part] == "auto" and not _has_schema_header(record, part):
+            if data[0]:
+                return word in data.decode("utf-8", "replace").lower()
+            if word not in data.decode("utf-8", "replace").lower() and self._is_literal(data[:5], word):
+                return False
+        return super().contains(record, part, word)
+
+    def _stores_literally(self, prefix: bytes, word: str) -> bool:
+        try:
+            return self._visit.terms.registry and self._codec.stores_literally(int.from_bytes(prefix), word)
+        except (DataError, RegistryError):
+            return False
 
     def check_registry(self) -> None:
         """Raises Refused if a failure of the registry has left a record undecoded. For results in which nobody would notice that."""

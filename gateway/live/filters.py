@@ -1,19 +1,20 @@
-"""Filters of the live feed: conditions on key, value, headers and fields of JSON values, as in `key=user-7 $.total>100`.
+"""Filters of the live feed and the console: words, and conditions on key, value, headers and fields of JSON values, as in `key=user-7 $.total>100`.
 
 See docs/guides/live-feed.md.
 """
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from collections.abc import Callable
-from typing import Any
+from decimal import Decimal, InvalidOperation
+from typing import Any, Literal
 
 import re2
 
 from broker.records.reader import Record
+from client import exact_json
 
 CONDITIONS_MAX, CHARACTERS_MAX = 20, 2_000
 EXPRESSION_BYTES_MAX = 1 << 20
@@ -22,6 +23,7 @@ _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+)\]")
 _MISSING = object()
 
 Matches = Callable[[Record], bool]
+Part = Literal["key", "value"]
 _Test = Callable[[str], bool]
 
 
@@ -29,7 +31,18 @@ class FilterError(ValueError):
     """The filter cannot be understood. The text says why."""
 
 
-def parse_filter(text: str) -> Matches:
+class Contents:
+    """Keys and values as filters see them. Here they are the stored bytes; the console decodes them."""
+
+    def content(self, record: Record, part: Part) -> bytes | None:
+        return record.key if part == "key" else record.value
+
+    def contains(self, record: Record, part: Part, word: str) -> bool:
+        """`word` is in lower case."""
+        return word in _text(self.content(record, part) or b"").lower()
+
+
+def parse_filter(text: str, contents: Contents | None = None) -> Matches:
     """A function that says whether a record fulfils all conditions. Raises FilterError."""
     if len(text) > CHARACTERS_MAX:
         raise FilterError(f"the filter has {len(text)} characters, but {CHARACTERS_MAX} are allowed")
@@ -41,25 +54,43 @@ def parse_filter(text: str) -> Matches:
         raise FilterError(f"the filter has no end of a quotation: {error}") from error
     if len(parts) > CONDITIONS_MAX:
         raise FilterError(f"the filter has {len(parts)} conditions, but {CONDITIONS_MAX} are allowed")
-    conditions = [_condition(part) for part in parts]
-    return lambda record: all(condition(record) for condition in conditions)
+    parts.sort(key=lambda part: part.startswith(("$", "value")))  # decoding a value costs most
+    conditions = [_condition(part, contents or Contents()) for part in parts]
+    return conditions[0] if len(conditions) == 1 else lambda record: all(condition(record) for condition in conditions)
 
 
-def _condition(text: str) -> Matches:
+def _word(word: str, contents: Contents) -> Matches:
+    def matches(record: Record) -> bool:
+        if contents.contains(record, "key", word) or contents.contains(record, "value", word):
+            return True
+        return bool(record.headers) and any(word in _text(value or b"").lower() for _, value in record.headers)
+
+    return matches
+
+
+def _condition(text: str, contents: Contents) -> Matches:
+    if not re.search("[=~<>]", text):
+        return _word(text.lower(), contents)
     found = _CONDITION.fullmatch(text)
     if found is None:
         raise FilterError(f"'{text}' is not a condition; write key, value, header.NAME or $.FIELD, then = != ~ < or >, then a text")
     what, operator, wanted = found.groups()
     test = _test(operator, wanted)
-    if what == "key":
-        return lambda record: record.key is not None and test(_text(record.key))
-    if what == "value":
-        return lambda record: record.value is not None and test(_text(record.value))
+    if what in ("key", "value"):
+        part: Part = "key" if what == "key" else "value"
+        return lambda record: (data := contents.content(record, part)) is not None and test(_text(data))
     if what.startswith("header."):
         name = what.removeprefix("header.")
         return lambda record: any(header == name and test(_text(value or b"")) for header, value in record.headers)
-    path = _path(what)
-    return lambda record: (field := _field(record.value, path)) is not _MISSING and test(_valid(_shown(field)))
+    path, number = _path(what), _number(wanted)
+
+    def matches(record: Record) -> bool:
+        field = _field(contents.content(record, "value"), path)
+        if operator in ("=", "!=") and number is not None and type(field) in (int, exact_json.Number):
+            return bool(field == number) == (operator == "=")
+        return field is not _MISSING and test(_valid(_shown(field)))
+
+    return matches
 
 
 def _text(data: bytes) -> str:
@@ -78,11 +109,10 @@ def _test(operator: str, wanted: str) -> _Test:
         return lambda text: text != wanted
     if operator == "~":
         return _search(wanted)
-    try:
-        limit = float(wanted)
-    except ValueError:
-        raise FilterError(f"'{wanted}' is not a number; < and > compare numbers") from None
-    return (lambda text: _number(text) < limit) if operator == "<" else (lambda text: _number(text) > limit)
+    limit = _number(wanted)
+    if limit is None:
+        raise FilterError(f"'{wanted}' is not a number; < and > compare numbers")
+    return lambda text: (number := _number(text)) is not None and (number < limit if operator == "<" else number > limit)
 
 
 def _search(expression: str) -> _Test:
@@ -96,12 +126,12 @@ def _search(expression: str) -> _Test:
     return lambda text: search(text) is not None
 
 
-def _number(text: str) -> float:
-    """Not a number compares as false."""
+def _number(text: str) -> Decimal | None:
     try:
-        return float(text)
-    except ValueError:
-        return float("nan")
+        number = Decimal(text)
+    except InvalidOperation:
+        return None
+    return None if number.is_nan() else number
 
 
 def _path(text: str) -> list[str | int]:
@@ -119,7 +149,7 @@ def _path(text: str) -> list[str | int]:
 
 def _field(value: bytes | None, path: list[str | int]) -> Any:
     try:
-        found = json.loads(value or b"")
+        found = exact_json.loads(value or b"", allow_nan=True)
     except (ValueError, RecursionError):
         return _MISSING
     for step in path:
@@ -136,4 +166,7 @@ def _field(value: bytes | None, path: list[str | int]) -> Any:
 
 def _shown(field: Any) -> str:
     """A text as it is, everything else as JSON."""
-    return field if isinstance(field, str) else json.dumps(field, separators=(",", ":"), ensure_ascii=False)
+    try:
+        return field if isinstance(field, str) else exact_json.dumps(field, exact_json.COMPACT)
+    except RecursionError:
+        return ""

@@ -33,9 +33,13 @@ def _store_of(node: Node) -> Store:
     return Store(SchemasTopic(node.client()))
 
 
+def session_for(node: Node, caller: Caller) -> Session:
+    return Session(_store_of(node), node, caller)
+
+
 def codec_for(node: Node, caller: Caller) -> Codec:
     """For other services of the gateway. It uses the schemas that `caller` may see."""
-    return Codec(Session(_store_of(node), node, caller))
+    return Codec(session_for(node, caller))
 
 
 def create_app(node: Node, store: Store | None = None) -> ASGIApp:

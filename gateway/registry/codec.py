@@ -74,6 +74,10 @@ class Codec:
             raise DataError(_TOO_DEEP) from None
         return Decoded(value, schema, message)
 
+    def stores_literally(self, schema_id: int, word: str) -> bool:
+        """See `Parsed.stores_literally`. Raises DataError or RegistryError."""
+        return self._schema(schema_id)[1].stores_literally(word)
+
     def _schema(self, name: int | str) -> tuple[Schema, Parsed]:
         found = self._find(name)
         if isinstance(found, str):

@@ -43,6 +43,7 @@ class Console:
         """Open a dialog, fill it in and submit it."""
         self.button(opener, within).click()
         self.fill(fields or {}, self.dialog)
+        expect(self.dialog.locator(".loading")).to_have_count(0)
         self.photograph(f"dialog {opener}")
         self.dialog.locator("[type=submit]").click()
         if refused:

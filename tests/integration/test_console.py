@@ -108,7 +108,7 @@ def test_records_are_found_by_page_offset_time_and_filter_and_exported(console):
     expect(keys).to_have_text(["user-117", "user-118", "user-119"])
     console.open("topics/orders?start=offset&at=7&partition=1")
     expect(console.page.get_by_role("cell").nth(2)).to_have_text("7")
-    console.open("topics/orders?filter=nonsense")
+    console.open("topics/orders?filter=total>5")
     console.sees("is not a condition")
     console.fill({"Filter": "$.order<2"})
     console.button("Search").click()
@@ -166,7 +166,7 @@ def test_schemas_are_compared_and_encode_and_decode_records(console, client):
     console.photograph("schema")
     create(client, "payments")
     console.open("topics/payments?filter=$.currency=CHF")
-    console.act("Produce record", {"Value": json.dumps({"id": LARGEST, "currency": "CHF"}), "Value format": "schema"})
+    console.act("Produce record", {"Value": json.dumps({"id": LARGEST, "currency": "CHF"})})
     expect(console.page.locator("td.value")).to_contain_text(str(LARGEST))
     assert stored(client, "payments")[0].value == b"\0\0\0\0\x02\xfe" + b"\xff" * 8 + b"\x01\x06CHF"
     console.open("schemas")
@@ -193,6 +193,114 @@ def test_an_edited_protobuf_record_keeps_its_type_and_the_bytes_of_its_key(conso
     console.act("Edit and resend", {"Value": json.dumps({"id": LARGEST})})
     copy = stored(client, "items")[1]
     assert (copy.key, copy.value) == (key, second_type + b"\x08" + b"\xff" * 8 + b"\x7f")
+
+
+def test_schemas_are_checked_referred_to_found_by_id_and_deleted_by_version(console):
+    money = {"type": "record", "name": "Money", "fields": []}
+    console.open("schemas")
+    console.act("Set global level", {"Level": "FORWARD"})
+    console.sees("Global compatibility: FORWARD")
+    console.act("Register schema", {"Subject": "money", "Schema": json.dumps(money)})
+    console.button("New version").click()
+    for schema, verdict in ((money | {"name": "Other"}, "cannot read"), (money | {"doc": "checked"}, "Valid and compatible")):
+        console.fill({"Schema": json.dumps(schema)}, console.dialog)
+        console.button("Check only").click()
+        console.sees(verdict)
+    console.photograph("check only")
+    console.button("Cancel").click()
+    console.act("New version", {"Schema": json.dumps(money | {"doc": "stored"})})
+    console.sees("Versions2")
+    console.act("Delete version")
+    console.sees("Versions1")
+    console.open("schemas")
+    console.act("Register schema", {"Subject": "prices", "Schema": '{"type": "array", "items": "Money"}', "References": "Money=money:1"})
+    console.page.get_by_role("link", name="Uses Money").click()
+    console.page.get_by_role("link", name="Used by schema").click()
+    console.sees("prices, version 1")
+    console.photograph("by id")
+    console.fill({"Schema id": "999"})
+    console.button("Find").click()
+    console.sees("999 not found")
+
+
+def test_any_protobuf_message_is_produced_on_a_phone(console, client):
+    create(client, "doors")
+    console.page.set_viewport_size({"width": 390, "height": 844})
+    console.open("schemas")
+    schema = 'syntax = "proto3"; message A {} message B { int64 id = 1; }'
+    console.act("Register schema", {"Subject": "doors-value", "Format": "PROTOBUF", "Schema": schema})
+    console.open("topics/doors")
+    console.act("Produce record", {"Value": '{"id": 7}', "Value message": "B"})
+    assert stored(client, "doors")[0].value[5:] == b"\2\2\x08\7"
+    views = {"": "3 of 3", "topics/orders?partition=0&start=oldest&open=0-0": "Resend", "schemas/doors-value": "int64", "settings": "Source"}
+    for view, text in (views | {"groups/billing": "orders"}).items():
+        console.open(view)
+        console.sees(text)
+        console.photograph("phone " + view.partition("/")[0])
+        assert console.page.evaluate("document.documentElement.scrollWidth") <= 390, view
+
+
+def test_a_search_goes_on_until_it_is_stopped_or_ends(console):
+    """The test holds each request, and lets it end after one match, as a large topic would."""
+    held, keys = [], console.page.locator("td.key")
+
+    def release():
+        wait_until("a request", lambda: console.page.title() and held)
+        route = held.pop()
+        route.continue_(post_data=route.request.post_data_json | {"rows": 1})
+
+    console.page.route("**/api/records", lambda route: held.append(route))
+    console.open("topics/orders?filter=USER-11")
+    release()
+    release()
+    expect(keys).to_have_text(["user-119", "user-118"])
+    expect(console.page.get_by_role("progressbar")).to_have_attribute("max", "120")
+    console.photograph("searching")
+    console.button("Stop").click()
+    release()
+    console.button("Next").click()
+    for _ in range(10):
+        release()
+    console.sees("9 records of 118 searched")
+    expect(console.button("Stop")).to_have_count(0)
+
+
+def test_views_export_and_live_tail_use_what_is_typed(console, client):
+    create(client, "binary", [(-2).to_bytes(8, signed=True), b"\x81\xa2id\x07"])
+    values = console.page.locator("td.value")
+    console.open("topics/binary?open=0-1")
+    for view, text in {"hex": "81 a2 69 64 07", "integer": "integer -2", "msgpack": '{"id": 7}'}.items():
+        console.fill({"Values as": view})
+        console.sees(text)
+    console.photograph("views")
+    console.fill({"Filter": "$.id=7"})
+    with console.page.expect_download() as download:
+        console.page.get_by_role("link", name="Export").click()
+    assert json.loads(download.value.path().read_text())["offset"] == 1
+    console.fill({"Filter": "user-0"})
+    console.button("Live tail").click()
+    expect(values).to_have_text([re.compile("base64")])
+
+
+def test_records_are_deleted_and_replicas_and_broker_settings_are_changed(console, client):
+    create(client, "old", [b"a", b"b", b"c"])
+    confirmed = {"Type the topic's name to confirm": "old"}
+    console.open("topics/old")
+    console.act("Delete records", confirmed | {"Partition": "0", "Before offset": "9"}, refused="ends at offset 3")
+    console.act("Delete records", confirmed | {"Partition": "0", "Before offset": "2"})
+    expect(console.page.locator("td.value")).to_have_text(["c"])
+    console.act("Delete records", confirmed)
+    console.sees("No records")
+    console.open("topics/old/partitions")
+    console.act("Change replicas", {"Nodes": "1, 9"}, refused="9")
+    console.act("Change replicas", {"Nodes": "2, 1"})
+    wait_until("the move", lambda: client.topic("old").partitions[0].replica_nodes == [2, 1])
+    console.open("settings/2?search=log.retention.bytes")
+    console.act("Edit", {"Value": "5000000000"})
+    console.sees("5000000000", "all brokers")
+    console.photograph("broker settings")
+    console.act("Reset")
+    expect(console.row("all brokers")).to_have_count(0)
 
 
 def test_offsets_are_reset_after_a_preview(console, client):

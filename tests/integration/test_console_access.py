@@ -77,7 +77,8 @@ def test_a_user_with_few_rights_sees_and_changes_nothing_else(console):
     assert (cookie["httpOnly"], cookie["secure"], cookie["sameSite"]) == (True, True, "Strict")
     console.open("topics/orders")
     expect(console.page.locator("td.value")).to_have_text(["content"] * 2)
-    expect(console.button("Produce record")).to_be_disabled()
+    expect(console.button("Produce record")).to_have_count(0)
+    expect(console.page.get_by_role("link", name="Broker settings")).to_have_count(0)
     console.open("groups")
     console.sees("No groups")
     console.open("access/users")
@@ -122,7 +123,7 @@ def test_a_read_only_console_refuses_even_the_admin_token(console, cluster):
     console.fill({"Token": "secret-token"})
     console.button("Log in").click()
     expect(console.page.locator("td.value")).to_have_text(["content"] * 2)
-    expect(console.button("Delete topic")).to_be_disabled()
+    expect(console.button("Delete topic")).to_have_count(0)
     assert status(console, "topic/delete", {"topic": "salaries"}) == 403
     console.open("schemas")
     console.sees("The schema registry is off")

@@ -97,7 +97,7 @@ def test_wrong_requests_are_explained_and_the_connection_stays_open(cluster: Pro
             ({"type": "subscribe"}, '"topics"'),
             ({"type": "subscribe", "topics": [topic], "from": "soon"}, "not a time"),
             ({"type": "subscribe", "topics": [topic], "from": {"x": 1}}, "not a position"),
-            ({"type": "subscribe", "topics": [topic], "filter": "x"}, "not a condition"),
+            ({"type": "subscribe", "topics": [topic], "filter": "x>1"}, "not a condition"),
             ({"type": "subscribe", "topics": ["absent"]}, "no such topic"),
             ({"type": "produce", "topic": "absent", "records": [{}]}, "no such topic"),
             ({"type": "produce", "topic": topic, "records": [{"headers": 1}]}, "a record is not as in"),

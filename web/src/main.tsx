@@ -12,6 +12,7 @@ import { Page } from "./ui/layout";
 import { applyStoredTheme, Sidebar } from "./ui/sidebar";
 import { Empty, Load } from "./ui/states";
 import { Access } from "./views/access";
+import { BrokerSettings } from "./views/brokers";
 import { Group } from "./views/group";
 import { Groups } from "./views/groups";
 import { Login } from "./views/login";
@@ -39,6 +40,8 @@ function View() {
       return <Mirrors />;
     case "access":
       return <Access tab={name ?? "users"} />;
+    case "settings":
+      return <BrokerSettings node={name} />;
     case "raft":
       return <Raft topic={name ?? "__meta"} partition={part ?? "0"} />;
     case "requests":

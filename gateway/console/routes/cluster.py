@@ -33,7 +33,7 @@ _SERIES: Mapping[str, Callable[[list[int]], int]] = {
 @routes.get("/session")
 def session(visit: Reading) -> Response:
     terms = visit.terms
-    user = {"user": visit.caller.user, "logged_in": terms.logged_in, "may": visit.rights(Resource.CLUSTER)}
+    user = {"user": visit.caller.user, "logged_in": terms.logged_in, "may": visit.rights(Resource.CLUSTER), "public_status": terms.public_status}
     return answer({**user, "read_only": terms.read_only, "registry": terms.registry, "node_id": visit.node.node_id, "version": VERSION})
 
 

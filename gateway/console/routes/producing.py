@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import Any
 
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
@@ -15,7 +16,9 @@ from client.json_records import from_json
 from client.producer import Producer
 from gateway.console.display import PARTS, Display, Typed, schema_header
 from gateway.console.reading import read_one
-from gateway.console.visit import Changing, Int, Long, Name, answer
+from gateway.console.visit import Changing, Int, Long, Name, Reading, answer
+from gateway.registry.errors import RegistryError
+from gateway.registry.schema import LATEST
 
 routes = APIRouter()
 
@@ -34,6 +37,25 @@ class Stored(BaseModel):
     topic: Name
     partition: Int
     offset: Long
+
+
+@routes.get("/records/schemas")
+def schemas(visit: Reading, topic: Name) -> Response:
+    """The latest schemas of a topic's keys and values. "problem": why it is unknown whether there are any."""
+    if not visit.terms.registry:
+        return answer({})
+    from gateway.registry.app import session_for
+
+    session = session_for(visit.node, visit.caller)
+    found: dict[str, Any] = {}
+    for part in PARTS:
+        try:
+            schema = session.version(f"{topic}-{part}", LATEST)
+            found[part] = {"id": schema.id, "messages": session.parser.parse(schema).messages()}
+        except RegistryError as error:
+            if error.status != 404:
+                return answer(found | {"problem": str(error)})
+    return answer(found)
 
 
 @routes.post("/records/produce")

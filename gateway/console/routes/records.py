@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import StreamingResponse
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from broker.records.reader import Record
 from broker.security.acls import Operation, Resource
@@ -22,11 +22,12 @@ from client.consumer import READ_COMMITTED
 from client.dead_letters import origin_of, unmarked
 from client.json_records import to_json
 from client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
-from gateway.console.display import PARTS, Display, Part, plain
+from gateway.console.display import PARTS, Display, plain
 from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges
+from gateway.console.views import View
 from gateway.console.visit import Int, Long, Name, Reading, Visit, answer
-from gateway.live.filters import parse_filter
+from gateway.live.filters import Part, parse_filter
 from gateway.node import Refused
 
 routes = APIRouter()
@@ -46,6 +47,9 @@ class Search(BaseModel):
     at: Long = 0
     partition: Int | None = None
     filter: str = ""
+    key_view: View = "auto"
+    value_view: View = "auto"
+    rows: int = Field(PAGE_ROWS, ge=1, le=PAGE_ROWS)
     dead_letters_of: str | None = None
     position: dict[int, Long] | None = None
     since: dict[int, Long] = {}
@@ -65,16 +69,10 @@ def _ranges(client: Client, search: Search) -> tuple[Ranges, list[int]]:
 
 
 def _matcher(search: Search, display: Display) -> Callable[[Record], bool]:
-    fits = parse_filter(search.filter)
-
-    def matches(record: Record) -> bool:
-        if search.dead_letters_of is not None:
-            origin = origin_of(record)
-            if origin is None or origin.group != search.dead_letters_of:
-                return False
-        return not search.filter or fits(display.for_filters(record))
-
-    return matches
+    fits, group = parse_filter(search.filter, display), search.dead_letters_of
+    if group is None:
+        return fits
+    return lambda record: (origin := origin_of(record)) is not None and origin.group == group and fits(record)
 
 
 def _row(display: Display, partition: int, record: Record, characters_max: int) -> dict[str, Any]:
@@ -85,7 +83,7 @@ def _row(display: Display, partition: int, record: Record, characters_max: int) 
 @routes.post("/records")
 def find(visit: Reading, search: Search) -> Response:
     """A POST, because the position in a topic with many partitions is too long for a URL."""
-    display, backwards = Display(visit), search.start == "newest"
+    display, backwards = Display(visit, search.key_view, search.value_view), search.start == "newest"
     matches = _matcher(search, display)
     ranges, unavailable = _ranges(visit.client, search)
     ends = {number: span.stop for number, span in ranges.items()}
@@ -97,13 +95,14 @@ def find(visit: Reading, search: Search) -> Response:
         return _row(display, partition, record, PREVIEW_CHARACTERS) if matches(record) else None
 
     end_s = time.monotonic() + (TAIL_S if search.since else SEARCH_S)
-    page = Pager(partial(read_ranges, visit.client, search.topic), select, backwards).page(ranges, PAGE_ROWS, lambda: time.monotonic() > end_s)
+    page = Pager(partial(read_ranges, visit.client, search.topic), select, backwards).page(ranges, search.rows, lambda: time.monotonic() > end_s)
     position = {number: span.stop if backwards else span.start for number, span in page.rest.items()}
-    return answer({"records": page.rows, "next": position or None, "ends": ends, "scanned": page.scanned, "unavailable": unavailable})
+    progress = {"scanned": page.scanned, "left": sum(map(len, page.rest.values()))}
+    return answer({"records": page.rows, "next": position or None, "ends": ends, **progress, "unavailable": unavailable})
 
 
 @routes.get("/record")
-def show(visit: Reading, topic: Name, partition: Int, offset: Long) -> Response:
+def show(visit: Reading, topic: Name, partition: Int, offset: Long, key_view: View = "auto", value_view: View = "auto") -> Response:
     """`headers_json` is for editing; None if the headers are too large for that."""
     record = read_one(visit.client, topic, partition, offset)
     origin = origin_of(record)
@@ -114,6 +113,8 @@ def show(visit: Reading, topic: Name, partition: Int, offset: Long) -> Response:
     row["headers"] = [{"name": name[:HEADER_CHARACTERS], "value": plain(value, HEADER_CHARACTERS)} for name, value in record.headers[:HEADERS_MAX]]
     complete = len(record.headers) <= HEADERS_MAX and all(len(name) + len(value or b"") <= HEADER_CHARACTERS for name, value in record.headers)
     row["headers_json"] = json.dumps(to_json(partition, unmarked(record)._replace(key=None, value=None))["headers"]) if complete else None
+    if (key_view, value_view) != ("auto", "auto"):
+        row["viewed"] = _row(Display(visit, key_view, value_view), partition, record, DETAIL_CHARACTERS)
     row["origin"] = origin._asdict() if origin else None
     row["may_resend"] = visit.node.may(visit.caller, Operation.WRITE, Resource.TOPIC, origin.topic if origin else topic)
     return answer(row)
@@ -145,7 +146,7 @@ def _with_failure_line(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
-    display = Display(visit)
+    display = Display(visit, search.key_view, search.value_view)
     matches = _matcher(search, display)
     with visit.node.client(visit.caller) as client:  # that of the visit may be closed when the response begins
         ranges, unavailable = _ranges(client, search)

@@ -8,8 +8,10 @@ from urllib.parse import quote
 
 from fastapi import APIRouter, Depends, Request, Response
 from pydantic import BaseModel
+from starlette.concurrency import run_in_threadpool
 from starlette.types import Message
 
+from broker.security.acls import Operation
 from gateway.console.visit import Changing, Int, Name, Reading, answer
 from gateway.node import Refused
 from gateway.registry.errors import RegistryError
@@ -22,12 +24,33 @@ class Change(BaseModel):
     content: dict[str, Any] = {}
 
 
+class Deletion(BaseModel):
+    """Without a version: all of them."""
+
+    subject: Name
+    version: Int | None = None
+
+
+class Level(BaseModel):
+    """Without a subject: the global level."""
+
+    subject: Name | None = None
+    content: dict[str, Any]
+
+
 class _Registry:
     def __init__(self, request: Request, visit: Reading) -> None:
         if not visit.terms.registry:
             raise Refused("not_found", "the schema registry is off", "set schema_registry_port")
         self._app = request.app.state.registry
-        self._caller = visit.caller
+        self._node, self._caller = visit.node, visit.caller
+
+    def rights(self, subject: str | None) -> list[str]:
+        """Blocks."""
+        from gateway.registry.app import session_for
+
+        session = session_for(self._node, self._caller)
+        return [one.name.lower() for one in (Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS) if session.may(one, subject)]
 
     async def call(self, method: str, *segments: object, query: bytes = b"", content: Any = None) -> Any:
         if "" in segments:
@@ -68,7 +91,26 @@ async def describe(registry: Registry, subject: Name, version: Int | None = None
     config = await registry.call("GET", "config", subject, query=b"defaultToGlobal=true")
     shown = await registry.call("GET", "subjects", subject, "versions", version or "latest")
     compared = await registry.call("GET", "subjects", subject, "versions", compare) if compare else None
-    return answer({"versions": versions, "compatibility": config.get("compatibilityLevel"), "shown": shown, "compared": compared})
+    used_by = await registry.call("GET", "subjects", subject, "versions", shown["version"], "referencedby")
+    found = {"versions": versions, "compatibility": config.get("compatibilityLevel"), "shown": shown, "compared": compared, "used_by": used_by}
+    return answer(found | {"may": await run_in_threadpool(registry.rights, subject)})
+
+
+@routes.get("/schemas/config")
+async def global_config(registry: Registry) -> Response:
+    config = await registry.call("GET", "config")
+    return answer({"compatibility": config["compatibilityLevel"], "may": await run_in_threadpool(registry.rights, None)})
+
+
+@routes.get("/schemas/id")
+async def find_by_id(registry: Registry, id: Int) -> Response:
+    schema = await registry.call("GET", "schemas", "ids", id)
+    return answer({"schema": schema["schema"], "versions": await registry.call("GET", "schemas", "ids", id, "versions")})
+
+
+@routes.post("/schema/check")
+async def check(registry: Registry, body: Change) -> Response:
+    return answer(await registry.call("POST", "compatibility", "subjects", body.subject, "versions", query=b"verbose=true", content=body.content))
 
 
 @routes.post("/schema/register")
@@ -77,10 +119,10 @@ async def register(_visit: Changing, registry: Registry, body: Change) -> Respon
 
 
 @routes.post("/schema/compatibility")
-async def set_compatibility(_visit: Changing, registry: Registry, body: Change) -> None:
-    await registry.call("PUT", "config", body.subject, content=body.content)
+async def set_compatibility(_visit: Changing, registry: Registry, body: Level) -> None:
+    await registry.call("PUT", "config", *(() if body.subject is None else (body.subject,)), content=body.content)
 
 
 @routes.post("/schema/delete")
-async def delete(_visit: Changing, registry: Registry, body: Change) -> None:
-    await registry.call("DELETE", "subjects", body.subject)
+async def delete(_visit: Changing, registry: Registry, body: Deletion) -> None:
+    await registry.call("DELETE", "subjects", body.subject, *(() if body.version is None else ("versions", body.version)))

@@ -10,8 +10,9 @@ from fastapi import APIRouter, Response
 from pydantic import BaseModel, Field
 
 from broker.security.acls import Resource
-from client import topics
-from gateway.console.visit import Changing, Int, Name, Reading, Visit, answer
+from client import partitions, topics
+from client.offsets import LATEST, list_offsets
+from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 
 routes = APIRouter()
 
@@ -38,6 +39,18 @@ class NewTopic(Topic):
 
 class MorePartitions(Topic):
     partitions: Int
+
+
+class Deletion(Topic):
+    """None: all partitions, and all records."""
+
+    partition: Int | None = None
+    before: Long | None = None
+
+
+class Move(Topic):
+    partition: Int
+    replicas: list[Int] = Field(min_length=1)
 
 
 class Setting(Topic):
@@ -87,6 +100,24 @@ def delete(visit: Changing, body: Topic) -> None:
 @routes.post("/topic/partitions")
 def add_partitions(visit: Changing, body: MorePartitions) -> None:
     topics.add_partitions(visit.client, body.topic, body.partitions)
+
+
+@routes.post("/topic/records/delete")
+def delete_records(visit: Changing, body: Deletion) -> None:
+    if body.partition is None and body.before is not None:
+        raise ValueError("an offset belongs to one partition; name that, too")
+    places = [(body.topic, one.partition_index) for one in visit.client.topic(body.topic).partitions if body.partition in (None, one.partition_index)]
+    if not places:
+        raise ValueError(f"topic {body.topic} has no partition {body.partition}")
+    ends = list_offsets(visit.client, dict.fromkeys(places, LATEST))
+    if body.before is not None and body.before > ends[places[0]]:
+        raise ValueError(f"the partition ends at offset {ends[places[0]]}")
+    partitions.delete_records(visit.client, body.topic, {place[1]: ends[place] if body.before is None else body.before for place in places})
+
+
+@routes.post("/topic/replicas")
+def change_replicas(visit: Changing, body: Move) -> None:
+    partitions.move(visit.client, body.topic, body.partition, body.replicas)
 
 
 @routes.get("/topic/settings")

@@ -6,7 +6,7 @@ import { Action } from "../ui/forms";
 import { Badge } from "../ui/layout";
 import { Load, Notice } from "../ui/states";
 import { Produce, type Written, writtenText } from "./produce";
-import type { Data, FullRecord, Place } from "./search";
+import type { Data, FullRecord, Place, Row, Views } from "./search";
 
 function Part({ title, data, download }: { title: string; data: Data; download: string }) {
   return (
@@ -33,15 +33,15 @@ function Part({ title, data, download }: { title: string; data: Data; download: 
   );
 }
 
-export function RecordDetails(place: Place) {
-  const found = useApi<FullRecord & { may_resend: boolean }>("record", place, 0);
+export function RecordDetails({ key_view, value_view, ...place }: Place & Views) {
+  const found = useApi<FullRecord & { may_resend: boolean; viewed?: Row }>("record", { ...place, key_view, value_view }, 0);
   return (
     <Load from={found}>
       {(record) => (
         <div class="columns">
-          <Part title="Value" data={record.value} download={apiUrl("record/value", place)} />
+          <Part title="Value" data={(record.viewed ?? record).value} download={apiUrl("record/value", place)} />
           <div class="stack">
-            <Part title="Key" data={record.key} download={apiUrl("record/key", place)} />
+            <Part title="Key" data={(record.viewed ?? record).key} download={apiUrl("record/key", place)} />
             {record.headers.length > 0 && (
               <div class="field">
                 <b>Headers{record.headers_json === null && " (shortened)"}</b>

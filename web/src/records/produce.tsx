@@ -1,9 +1,13 @@
-import { change } from "../api";
+import { useState } from "preact/hooks";
+import { change, useApi } from "../api";
 import type { Long } from "../json";
 import { useSession } from "../session";
 import { Action, Input, Select, TextArea, type Values } from "../ui/forms";
+import { Load, Notice } from "../ui/states";
 import type { FullRecord } from "./search";
 
+/** The latest schemas of a topic. `problem`: why they are unknown. */
+type Schemas = Partial<Record<"key" | "value", { id: number; messages: string[] }>> & { problem?: string };
 export type Written = { topic: string; partition: number; offset: Long };
 export const writtenText = ({ topic, partition, offset }: Written) => `Written to ${topic}-${partition} at offset ${offset}`;
 
@@ -16,12 +20,6 @@ function withLineEnds(typed: string, original: string): string {
 
 /** Writes a new record, or an edited copy of `from`. */
 export function Produce({ topic, allowed, from }: { topic: string; allowed: boolean; from?: FullRecord }) {
-  const { registry } = useSession();
-  function formats(part: "key" | "value"): Record<string, string> {
-    const id = from?.[part].schema_id;
-    const schema = id ? `JSON, by schema ${id}` : "JSON, by the topic's schema";
-    return { text: "Text", base64: "Base64", ...(registry && { schema }), null: "Null" };
-  }
   function data(values: Values, part: "key" | "value") {
     const original = from?.[part];
     const format = values[`${part}_format`];
@@ -29,7 +27,7 @@ export function Produce({ topic, allowed, from }: { topic: string; allowed: bool
     // Encoding the same JSON again can give other bytes, and so another key.
     if (format === "schema" && text === original?.text && original.base64 !== undefined) return { format: "base64", text: original.base64 };
     const noKey = part === "key" && !text && original?.format !== "text";
-    return { format: noKey ? "null" : format, text, schema_id: original?.schema_id, message: original?.message };
+    return { format: noKey ? "null" : format, text, schema_id: original?.schema_id, message: values[`${part}_message`] ?? original?.message };
   }
   async function send(values: Values) {
     const record = { topic, partition: values.partition || null, key: data(values, "key"), value: data(values, "value"), headers: values.headers };
@@ -47,18 +45,54 @@ export function Produce({ topic, allowed, from }: { topic: string; allowed: bool
       <TextArea label="Key" name="key" rows={1} defaultValue={from?.key.text} />
       <TextArea label="Value" name="value" rows={8} defaultValue={from?.value.text} />
       <TextArea label="Headers" name="headers" rows={2} defaultValue={from?.headers_json ?? ""} placeholder='{"source": "console"}' />
-      <div class="fields">
-        <Select label="Key format" name="key_format" options={formats("key")} initial={from?.key.format} />
-        <Select label="Value format" name="value_format" options={formats("value")} initial={from?.value.format} />
-        <Input
-          label="Partition"
-          name="partition"
-          type="number"
-          min="0"
-          placeholder="by key"
-          defaultValue={from ? String((from.origin ?? from).partition) : ""}
-        />
-      </div>
+      <Formats topic={topic} from={from} />
+      <Input
+        label="Partition"
+        name="partition"
+        type="number"
+        min="0"
+        placeholder="by key"
+        defaultValue={from ? String((from.origin ?? from).partition) : ""}
+      />
     </Action>
+  );
+}
+
+function Formats({ topic, from }: { topic: string; from?: FullRecord }) {
+  return (
+    <Load from={useApi<Schemas>("records/schemas", { topic }, 0)}>
+      {(schemas) => (
+        <>
+          {schemas.problem && (
+            <Notice tone="warn" title="This topic may have a schema">
+              {schemas.problem}
+            </Notice>
+          )}
+          <div class="columns">
+            <Format part="key" title="Key" schemas={schemas} from={from} />
+            <Format part="value" title="Value" schemas={schemas} from={from} />
+          </div>
+        </>
+      )}
+    </Load>
+  );
+}
+
+function Format({ part, title, schemas, from }: { part: "key" | "value"; title: string; schemas: Schemas; from?: FullRecord }) {
+  const [latest, original] = [schemas[part], from?.[part]];
+  const [format, setFormat] = useState<string>(original?.format ?? (latest || schemas.problem ? "schema" : "text"));
+  const schema = original?.schema_id ? `JSON, by schema ${original.schema_id}` : "JSON, by the topic's schema";
+  const options = { text: "Text", base64: "Base64", ...(useSession().registry && { schema }), null: "Null" };
+  const messages = latest && format === "schema" && (original?.schema_id ?? latest.id) === latest.id ? latest.messages : [];
+  return (
+    <div class="stack">
+      <Select label={`${title} format`} name={`${part}_format`} options={options} initial={format} onChoose={setFormat} />
+      {messages.length > 1 && <Select label={`${title} message`} name={`${part}_message`} options={messages} initial={original?.message} />}
+      {latest && ["text", "base64"].includes(format) && (
+        <Notice tone="warn" title="This topic has a schema">
+          Its consumers may fail on other data.
+        </Notice>
+      )}
+    </div>
   );
 }

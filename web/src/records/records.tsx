@@ -1,5 +1,5 @@
 import { Download, Pause, Play } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { apiUrl } from "../api";
 import { count, counted, moment } from "../format";
 import { setQuery, useRoute } from "../router";
@@ -10,15 +10,17 @@ import { RecordDetails } from "./details";
 import { idOf, type Offsets, type Row, type Search, useRecords } from "./search";
 import { RecordTable } from "./table";
 
+const VIEWS = { "": "Automatic", hex: "Hex", integer: "Integer", unsigned: "Unsigned", msgpack: "MessagePack" };
+
 /** The records of a topic. With `group`, only the dead letters of that group. */
 export function Records({ topic, group }: { topic: string; group?: string }) {
-  const { start = "newest", at, partition, filter, live } = useRoute().query;
-  const search = { topic, start, at, partition, filter, dead_letters_of: group };
+  const { start = "newest", at, partition, filter, key_view, value_view, live } = useRoute().query;
+  const search = { topic, start, at, partition, filter, key_view, value_view, dead_letters_of: group };
   const following = Boolean(live) && start === "newest";
   const [searches, setSearches] = useState(0);
   return (
     <Card title={group && `Dead letters in ${topic}`}>
-      <SearchForm key={start} search={search} live={following} searched={() => setSearches(searches + 1)} />
+      <SearchForm key={[start, key_view, value_view].join()} search={search} live={following} searched={() => setSearches(searches + 1)} />
       <Results key={JSON.stringify([search, following, searches])} search={search} live={following} />
     </Card>
   );
@@ -27,15 +29,29 @@ export function Records({ topic, group }: { topic: string; group?: string }) {
 function SearchForm({ search, live, searched }: { search: Search; live: boolean; searched: () => void }) {
   const [start, setStart] = useState(search.start);
   const at = start === search.start ? search.at : undefined;
+  const form = useRef<HTMLFormElement>(null);
+  function typed() {
+    const { time, offset, ...rest } = valuesOf(form.current as HTMLFormElement);
+    return { ...rest, at: time ? new Date(time).getTime() : offset };
+  }
   function submit(event: Event) {
     event.preventDefault();
-    const { time, offset, ...rest } = valuesOf(event.target as HTMLFormElement);
-    setQuery({ ...rest, at: time ? new Date(time).getTime() : offset });
+    setQuery(typed());
     searched();
   }
+  function follow() {
+    setStart("newest");
+    setQuery({ ...typed(), live: live ? "" : 1, start: "", at: "" });
+  }
+  function download(event: Event) {
+    if (!form.current?.reportValidity()) return event.preventDefault();
+    (event.currentTarget as HTMLAnchorElement).href = apiUrl("records/export", { ...search, ...typed() });
+    setQuery(typed());
+  }
   return (
-    <form class="toolbar search" onSubmit={submit}>
+    <form ref={form} class="toolbar search" onSubmit={submit}>
       <Select
+        key={live}
         label="Start"
         name="start"
         options={{ newest: "Newest", oldest: "Oldest", offset: "At offset", time: "At time" }}
@@ -45,12 +61,14 @@ function SearchForm({ search, live, searched }: { search: Search; live: boolean;
       {start === "offset" && <Input label="Offset" name="offset" pattern="\d+" size={10} defaultValue={at} required />}
       {start === "time" && <Input label="Time" name="time" type="datetime-local" step="1" defaultValue={at && moment(at).slice(0, 19)} required />}
       <Input label="Partition" name="partition" pattern="\d+" size={5} placeholder="all" defaultValue={search.partition} />
-      <Input label="Filter" name="filter" placeholder="key=user-7  value~timeout  $.total>100" defaultValue={search.filter} />
+      <Select label="Keys as" name="key_view" options={VIEWS} initial={search.key_view} onChoose={() => setQuery(typed())} />
+      <Select label="Values as" name="value_view" options={VIEWS} initial={search.value_view} onChoose={() => setQuery(typed())} />
+      <Input label="Filter" name="filter" placeholder="a word  key=user-7  $.total>100" defaultValue={search.filter} />
       <button type="submit">Search</button>
-      <button type="button" aria-pressed={live} onClick={() => setQuery({ live: live ? "" : 1, start: "", at: "" })}>
+      <button type="button" aria-pressed={live} onClick={follow}>
         {live ? <Pause /> : <Play />}Live tail
       </button>
-      <a class="button" href={apiUrl("records/export", search)} download title="All matching records, as JSON Lines">
+      <a class="button" href={apiUrl("records/export", search)} onClick={download} download title="All matching records, as JSON Lines">
         <Download />
         Export
       </a>
@@ -62,12 +80,25 @@ function Results({ search, live }: { search: Search; live: boolean }) {
   const [positions, setPositions] = useState<Offsets[]>([]);
   const { open } = useRoute().query;
   const found = useRecords(search, positions.at(-1), live, open);
-  const details = (row: Row) => <RecordDetails topic={search.topic} partition={row.partition} offset={row.offset} />;
+  const details = (row: Row) => (
+    <RecordDetails topic={search.topic} partition={row.partition} offset={row.offset} key_view={search.key_view} value_view={search.value_view} />
+  );
   return (
     <Load from={found}>
-      {({ records, next, scanned, unavailable }) => (
+      {({ records, next, scanned, left, unavailable }) => (
         <>
           {unavailable.length > 0 && <Notice tone="warn" title={`Partitions without a leader are left out: ${unavailable.join(", ")}`} />}
+          {found.stop && (
+            <div class="toolbar">
+              <progress aria-label="Progress of the search" value={scanned} max={scanned + left} />
+              <span class="muted">
+                {count(scanned)} of about {count(scanned + left)}
+              </span>
+              <button type="button" onClick={found.stop}>
+                Stop
+              </button>
+            </div>
+          )}
           <RecordTable
             rows={records}
             id={idOf}
@@ -76,7 +107,7 @@ function Results({ search, live }: { search: Search; live: boolean }) {
             details={details}
             empty={
               <Empty title={next ? "No match so far" : "No records"}>
-                {next ? "Next continues the search." : "Change the search, or wait for new ones with the live tail."}
+                {next ? !found.stop && "Next continues the search." : "Change the search, or wait for new ones with the live tail."}
               </Empty>
             }
           />
@@ -92,7 +123,7 @@ function Results({ search, live }: { search: Search; live: boolean }) {
             <button type="button" disabled={!positions.length} onClick={() => setPositions(positions.slice(0, -1))}>
               Previous
             </button>
-            <button type="button" disabled={!next || live} onClick={() => next && setPositions([...positions, next])}>
+            <button type="button" disabled={!next || live || Boolean(found.stop)} onClick={() => next && setPositions([...positions, next])}>
               Next
             </button>
           </div>

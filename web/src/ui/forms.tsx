@@ -95,13 +95,14 @@ export function Form({ submit, danger, run, cancel, children }: FormProps) {
   );
 }
 
-type Opener = { label: string; title?: string; allowed?: boolean; look?: "primary" | "small"; danger?: boolean };
+type Opener = { label: string; title?: string; allowed?: boolean; onlyReads?: boolean; look?: "primary" | "small"; danger?: boolean };
 
-/** A button that opens a dialog. It is disabled in read-only mode, and unless `allowed`. */
+/** A button that opens a dialog. It is hidden unless `allowed`, and in read-only mode unless it `onlyReads`. */
 export function DialogButton({
   label,
   title = label,
   allowed = true,
+  onlyReads,
   look,
   danger,
   children,
@@ -109,20 +110,13 @@ export function DialogButton({
   const [open, setOpen] = useState(false);
   const dialog = useRef<HTMLDialogElement>(null);
   const readOnly = useSession().read_only;
-  const disabled = readOnly || !allowed;
-  const reason = readOnly ? "The console is read-only" : "Your ACLs do not allow this";
   useLayoutEffect(() => {
     if (open) dialog.current?.showModal();
   }, [open]);
+  if (!allowed || (readOnly && !onlyReads)) return null;
   return (
     <>
-      <button
-        type="button"
-        class={`${look ?? ""} ${danger ? "danger" : ""}`}
-        disabled={disabled}
-        title={disabled ? reason : undefined}
-        onClick={() => setOpen(true)}
-      >
+      <button type="button" class={`${look ?? ""} ${danger ? "danger" : ""}`} onClick={() => setOpen(true)}>
         {label}
       </button>
       {open && (

@@ -1,18 +1,23 @@
-import { ArrowRightLeft, Braces, Layers, LayoutDashboard, LogOut, Network, ShieldCheck, SunMoon, Timer, Users } from "lucide-preact";
+import { ArrowRightLeft, Braces, Layers, LayoutDashboard, LogOut, Network, Settings, ShieldCheck, SunMoon, Timer, Users } from "lucide-preact";
 import { change } from "../api";
 import { link, useRoute } from "../router";
-import { useSession } from "../session";
+import { type Session, useSession } from "../session";
 import { Badge } from "./layout";
 
+const seesStatus = ({ public_status, may }: Session) => public_status || may.includes("describe");
+const seesSettings = ({ may }: Session) => may.includes("describe_configs");
+const seesAccess = (session: Session) => session.may.includes("describe") || seesSettings(session);
+
 const SECTIONS = [
-  { path: "", title: "Overview", Icon: LayoutDashboard },
+  { path: "", title: "Overview", Icon: LayoutDashboard, shown: seesStatus },
   { path: "topics", title: "Topics", Icon: Layers },
   { path: "groups", title: "Groups", Icon: Users },
   { path: "schemas", title: "Schemas", Icon: Braces },
-  { path: "mirrors", title: "Mirrors", Icon: ArrowRightLeft },
-  { path: "access", title: "Access", Icon: ShieldCheck },
-  { path: "raft", title: "Raft", Icon: Network },
-  { path: "requests", title: "Request time", Icon: Timer },
+  { path: "mirrors", title: "Mirrors", Icon: ArrowRightLeft, shown: seesStatus },
+  { path: "access", title: "Access", Icon: ShieldCheck, shown: seesAccess },
+  { path: "settings", title: "Broker settings", Icon: Settings, shown: seesSettings },
+  { path: "raft", title: "Raft", Icon: Network, shown: seesStatus },
+  { path: "requests", title: "Request time", Icon: Timer, shown: seesStatus },
 ];
 
 export function applyStoredTheme() {
@@ -44,7 +49,7 @@ export function Sidebar() {
       </button>
       <Brand />
       <nav aria-label="Main">
-        {SECTIONS.map(({ path, title, Icon }) => (
+        {SECTIONS.filter(({ shown }) => shown?.(session) ?? true).map(({ path, title, Icon }) => (
           <a key={path} href={link(path)} aria-current={path === section ? "page" : undefined}>
             <Icon />
             {title}

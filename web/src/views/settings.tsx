@@ -1,11 +1,11 @@
 import { change, useApi } from "../api";
 import { bytes, millis } from "../format";
-import { Action, Input } from "../ui/forms";
+import { Action, Input, Select } from "../ui/forms";
 import { Badge, Card } from "../ui/layout";
 import { Load } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 
-type Setting = { name: string; value: string | null; source: string; changed: boolean };
+type Setting = { name: string; value: string | null; source: string; changed: boolean; read_only: boolean };
 
 function inWords({ name, value }: Setting): string {
   if (!Number.isSafeInteger(Number(value)) || Number(value) < 1000) return "";
@@ -13,22 +13,31 @@ function inWords({ name, value }: Setting): string {
   return name.endsWith(".bytes") ? bytes(value) : "";
 }
 
-export function Settings({ topic, allowed }: { topic: string; allowed: boolean }) {
-  const settings = useApi<Setting[]>("topic/settings", { topic });
-  function actions({ name, value, source }: Setting) {
+/** The settings of a topic, or of a broker. */
+export function Settings({ topic, broker, allowed }: { topic?: string; broker?: string; allowed: boolean }) {
+  const path = broker ? "broker/settings" : "topic/settings";
+  const settings = useApi<Setting[]>(path, { topic, broker });
+  function actions({ name, value, source, read_only }: Setting) {
+    if (read_only) return null;
+    const scope = source === "broker" ? broker : "all";
     const warning = /retention|cleanup/.test(name) ? "This can delete records for good." : "";
     return (
       <span class="row end">
-        {source === "topic" && (
+        {(broker ? ["broker", "all brokers"] : ["topic"]).includes(source) && (
           <Action
             label="Reset"
             title={`Reset ${name}`}
             look="small"
             allowed={allowed}
             submit="Reset"
-            run={() => change("topic/settings", { topic, name, value: null })}
+            run={() => change(path, { topic, broker: scope, name, value: null })}
           >
-            <p>The topic will use the cluster's default. {warning}</p>
+            <p>
+              {broker
+                ? `This removes the value for ${scope === "all" ? "all nodes" : `node ${broker}`}.`
+                : "The topic will use the cluster's default."}{" "}
+              {warning}
+            </p>
           </Action>
         )}
         <Action
@@ -37,9 +46,10 @@ export function Settings({ topic, allowed }: { topic: string; allowed: boolean }
           look="small"
           allowed={allowed}
           submit="Save"
-          run={(values) => change("topic/settings", { topic, name, ...values })}
+          run={(values) => change(path, { topic, name, ...values })}
         >
           <Input label="Value" name="value" defaultValue={value ?? ""} hint={warning} />
+          {broker && <Select label="Applies to" name="broker" options={{ all: "All nodes", [broker]: `Node ${broker}` }} initial={scope} />}
         </Action>
       </span>
     );

@@ -6,11 +6,10 @@ import { Code } from "../ui/code";
 import { Action, Select } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
 import { Empty, Load } from "../ui/states";
-import { Register, type Version } from "./schemas";
+import { Register } from "./register";
+import { type Config, SetLevel, type Version } from "./schemas";
 
-type Details = { versions: number[]; compatibility: string; shown: Version; compared: Version | null };
-
-const LEVELS = ["BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE", "NONE"];
+type Details = Config & { versions: number[]; used_by: number[]; shown: Version; compared: Version | null };
 
 export function Subject({ subject }: { subject: string }) {
   const { version, compare } = useRoute().query;
@@ -18,7 +17,7 @@ export function Subject({ subject }: { subject: string }) {
   return (
     <Page title={subject} parent="Schemas" actions={details.data && <Actions {...details.data} />}>
       <Load from={details}>
-        {({ versions, compatibility, shown, compared }) => (
+        {({ versions, compatibility, shown, compared, used_by }) => (
           <>
             <Stats values={{ Format: shown.schemaType ?? "AVRO", "Schema id": shown.id, Versions: versions.length, Compatibility: compatibility }} />
             <Card>
@@ -38,6 +37,11 @@ export function Subject({ subject }: { subject: string }) {
                 {shown.references?.map((one) => (
                   <a key={one.name} class="button" href={withQuery(link("schemas", one.subject), { version: one.version })}>
                     Uses {one.name}
+                  </a>
+                ))}
+                {used_by.map((id) => (
+                  <a key={id} class="button" href={withQuery(link("schemas"), { id })}>
+                    Used by schema {id}
                   </a>
                 ))}
               </div>
@@ -64,19 +68,34 @@ function Difference({ before, after }: { before: string; after: string }) {
   );
 }
 
-function Actions({ shown, compatibility }: Details) {
-  const { subject } = shown;
+function Actions({ shown, compatibility, may, versions }: Details) {
+  const { subject, version } = shown;
   return (
     <>
-      <Action label="Delete subject" danger submit="Delete" run={() => change("schema/delete", { subject }).then(() => go("schemas"))}>
+      <Action
+        label="Delete subject"
+        allowed={may.includes("delete")}
+        danger
+        submit="Delete"
+        run={() => change("schema/delete", { subject }).then(() => go("schemas"))}
+      >
         <p>
           This deletes all versions of <b>{subject}</b>. Records that use them can still be decoded.
         </p>
       </Action>
-      <Action label="Set compatibility" submit="Save" run={(content) => change("schema/compatibility", { subject, content })}>
-        <Select label="Level" name="compatibility" options={LEVELS} initial={compatibility} />
+      <Action
+        label="Delete version"
+        allowed={may.includes("delete") && versions.length > 1}
+        danger
+        submit="Delete"
+        run={() => change("schema/delete", { subject, version }).then(() => go("schemas", subject))}
+      >
+        <p>
+          This deletes version {version} of <b>{subject}</b>. Records that use it can still be decoded.
+        </p>
       </Action>
-      <Register from={shown} />
+      <SetLevel subject={subject} compatibility={compatibility} may={may} />
+      <Register from={shown} allowed={may.includes("write")} />
     </>
   );
 }

@@ -4,7 +4,7 @@ import type { Long } from "../json";
 import { Produce } from "../records/produce";
 import { Records } from "../records/records";
 import { go, link } from "../router";
-import type { Rights } from "../session";
+import { type Rights, useSession } from "../session";
 import { Action, Input, type Values } from "../ui/forms";
 import { Badge, Card, Page, Stats, Tabs } from "../ui/layout";
 import { Load } from "../ui/states";
@@ -30,6 +30,7 @@ export function Topic({ topic, tab }: { topic: string; tab: string }) {
   const actions = may && (
     <>
       <DeleteTopic topic={topic} allowed={may.includes("delete")} />
+      <DeleteRecords topic={topic} allowed={may.includes("delete")} />
       <Produce topic={topic} allowed={may.includes("write")} />
     </>
   );
@@ -80,7 +81,16 @@ function Partitions({ topic, rows, may }: Details) {
     numbers("First offset", (row) => row.first_offset),
     numbers("End offset", (row) => row.end_offset),
     numbers("Size", (row) => row.size_bytes, bytes),
-    { title: "", show: (row) => <a href={link("raft", topic, row.partition)}>Raft state</a>, class: "right" },
+    {
+      title: "",
+      show: (row) => (
+        <span class="row end">
+          <a href={link("raft", topic, row.partition)}>Raft state</a>
+          <ChangeReplicas topic={topic} {...row} />
+        </span>
+      ),
+      class: "right",
+    },
   ];
   const add = (
     <Action label="Add partitions" allowed={may.includes("alter")} submit="Add" run={(values) => change("topic/partitions", { topic, ...values })}>
@@ -114,6 +124,45 @@ function DeleteTopic({ topic, allowed }: { topic: string; allowed: boolean }) {
         This deletes <b>{topic}</b> with all its records.
       </p>
       <Input label="Type its name to confirm" name="name" required />
+    </Action>
+  );
+}
+
+function DeleteRecords({ topic, allowed }: { topic: string; allowed: boolean }) {
+  async function remove({ name, partition, before }: Values) {
+    if (name !== topic) throw new Error("That is not the name of this topic");
+    await change("topic/records/delete", { topic, partition: partition || null, before: before || null });
+    return `Deleted records of ${topic}`;
+  }
+  return (
+    <Action label="Delete records" danger allowed={allowed} submit="Delete" run={remove}>
+      <p>
+        This deletes records of <b>{topic}</b> for good, also those that a group has not read. With both fields empty, it deletes all.
+      </p>
+      <div class="fields">
+        <Input label="Partition" name="partition" pattern="\d+" placeholder="all" />
+        <Input label="Before offset" name="before" pattern="\d+" placeholder="the end" />
+      </div>
+      <Input label="Type the topic's name to confirm" name="name" required />
+    </Action>
+  );
+}
+
+function ChangeReplicas({ topic, partition, replicas }: Partition & { topic: string }) {
+  const allowed = useSession().may.includes("alter");
+  async function move({ nodes = "" }: Values) {
+    await change("topic/replicas", { topic, partition, replicas: nodes.split(/[\s,]+/).filter(Boolean) });
+    return `Moving ${topic}-${partition}`;
+  }
+  return (
+    <Action label="Change replicas" title={`Replicas of ${topic}-${partition}`} look="small" allowed={allowed} submit="Move" run={move}>
+      <Input
+        label="Nodes"
+        name="nodes"
+        defaultValue={replicas.join(", ")}
+        required
+        hint="The first is the preferred leader. With fewer than three, the loss of one node stops the partition."
+      />
     </Action>
   );
 }

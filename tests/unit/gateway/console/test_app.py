@@ -12,14 +12,14 @@ from broker.node.health.history import SAMPLES, History, Levels
 from broker.records.reader import Record
 from gateway.console.app import create_app
 from gateway.console.display import Display
-from gateway.console.routes import access, cluster, groups, producing, records, schemas, topics
+from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, topics
 from gateway.node import Refused
 from gateway.registry.errors import RegistryError
 
-MODULES = (access, cluster, groups, producing, records, schemas, topics)
+MODULES = (access, brokers, cluster, groups, producing, records, schemas, topics)
 ROUTES = [(method, route.path) for module in MODULES for route in module.routes.routes for method in route.methods]
 READ_ONLY = {"caller": {"user": "a", "host": "", "unlimited": True}, "logged_in": True, "read_only": True, "registry": True, "public_status": True}
-CHANGES = [(method, path) for method, path in ROUTES if method != "GET" and path != "/records"]
+CHANGES = [(method, path) for method, path in ROUTES if method != "GET" and path not in ("/records", "/schema/check")]
 
 
 @pytest.mark.parametrize(("handover", "routes", "expected"), [({}, ROUTES, 401), (READ_ONLY, CHANGES, 403)], ids=["no login", "read-only"])
@@ -36,7 +36,7 @@ def test_without_the_registry_a_record_is_shown_but_not_filtered():
     display._codec = MagicMock(**{"decode.side_effect": RegistryError(50001, "no leader")})
     assert display.show(record, "value", 100)["problem"] == "no leader"
     with pytest.raises(Refused, match="no leader"):
-        display.for_filters(record)
+        display.content(record, "value")
 
 
 def test_an_export_that_fails_says_so_in_its_last_line():

@@ -14,6 +14,10 @@ RECORD = Record(3, 1, b"user-7", b'{"total":120.5,"city":"New York","items":[{"i
     ("text", "matches"),
     [
         ("", True),
+        ("YORK user-7 web", True),
+        ("'new york' absent", False),
+        ("$.total=120.50 $.total<120.500000000000000001", True),
+        ("$.total=120.500000000000000001", False),
         ("key=user-7", True),
         ("key=user", False),
         ("key!=user-7", False),
@@ -46,7 +50,6 @@ def test_records_without_key_or_json_match_no_condition_on_them() -> None:
     ("text", "reason"),
     [
         ("total>5", "'total>5' is not a condition"),
-        ("key", "'key' is not a condition"),
         ("key~(", "'\\(' is not a regular expression: missing \\)"),
         ("$.a>x", "'x' is not a number"),
         ("$..a=1", "is not a path"),
