@@ -306,6 +306,7 @@ class RemoteConfig:
     region: str = key(Kind.TEXT, "", "For s3://: the region of the bucket.")
     access_key: str = key(Kind.TEXT, "", "For s3://: the id of the key; unset: the AWS variables or the role of the machine.", secret=True)
     secret_key: str = key(Kind.TEXT, "", "For s3://: the secret of the key.", secret=True)
+    backup_interval_ms: int = key(Kind.MS, 0, "Time between backups of the cluster to remote.url; 0: none.", name="remote.backup_interval")
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ SetFlag = Annotated[
     list[str] | None, typer.Option("--set", help="Set any key of the file, as in cluster.raft.election_timeout_ms=1500; may be repeated.")
 ]
 KafkaSettingFlag = Annotated[list[str] | None, typer.Option("--kafka-setting", help="Set a Kafka broker setting, as name=value; may be repeated.")]
+RestoreFlag = Annotated[str | None, typer.Option("--restore-from", help="URL of a backup with which a new cluster begins.")]
 PathFlag = Annotated[Path, typer.Option("--path", help="File or directory of the log.")]
 TextOrJson = Annotated[str, typer.Option("--format", help="text or json.")]
 
@@ -139,6 +140,7 @@ def start(
     log_format: Annotated[str | None, typer.Option("--log-format", help="text or json.")] = None,
     kafka_setting: KafkaSettingFlag = None,
     extra: SetFlag = None,
+    restore_from: RestoreFlag = None,
 ) -> None:
     """Start one node. Without a configuration it is a single-node broker."""
     flags: dict[str, Any] = {
@@ -157,6 +159,11 @@ def start(
         "log_format": log_format,
     }
     settings = _settings(config, flags, extra, kafka_setting)
+    if restore_from is not None:
+        from cli import restore
+        from cli.config import node_config
+
+        restore.run(node_config(settings), restore_from)
     from cli.start import run
 
     raise typer.Exit(run(settings))
@@ -172,6 +179,7 @@ def dev(
     output_format: Annotated[str, typer.Option("--format", help="Output when all nodes are ready: text (a banner) or json (one line).")] = "text",
     restart: Annotated[bool, typer.Option("--restart", help="Restart nodes that crash. By default they stay down.")] = False,
     kafka_setting: KafkaSettingFlag = None,
+    restore_from: RestoreFlag = None,
 ) -> None:
     """Run a cluster as local processes on loopback. Ctrl-C stops it."""
     from cli.config import load
@@ -180,7 +188,21 @@ def dev(
     settings = _pairs(kafka_setting, "--kafka-setting")
     _warn(load({}, {}, None, settings))
     _text_or_json(output_format)
-    raise typer.Exit(run(DevOptions(nodes, kafka_port, admin_port, _path(data_dir, "--data-dir"), output_format, restart, settings, workers=workers)))
+    raise typer.Exit(
+        run(
+            DevOptions(
+                nodes,
+                kafka_port,
+                admin_port,
+                _path(data_dir, "--data-dir"),
+                output_format,
+                restart,
+                settings,
+                workers=workers,
+                restore_from=restore_from,
+            )
+        )
+    )
 
 
 @app.command("remove-lost-node")

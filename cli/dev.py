@@ -44,6 +44,7 @@ class DevOptions:
     kafka_settings: Mapping[str, str] = field(default_factory=dict)
     ready_seconds: float = READY_SECONDS
     workers: int = 1
+    restore_from: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +319,15 @@ class DevCluster:
             self._kill.set()
         self._stop.set()
 
+    def restore(self, url: str) -> None:
+        """Fill the first node's directory from a backup. Call it before `run`."""
+        from cli import restore
+        from cli.config import load, node_config
+
+        self._prepare()
+        keys = {name: value for name, value in os.environ.items() if name.startswith("CHRONIK_REMOTE_")}
+        restore.run(node_config(load({}, keys, self._plans[0].config_path)), url)
+
     def _prepare(self) -> None:
         first, last = outgoing_ports()
         exposed = [port for plan in self._plans for port in plan.ports if first <= port <= last]
@@ -450,8 +460,7 @@ class DevCluster:
 
 def run(options: DevOptions) -> int:
     """Run the cluster until a signal. Raises ConfigError and StartError for problems that the user can solve."""
-
-    async def main() -> int:
-        return await DevCluster(options).run()
-
-    return asyncio.run(main())
+    cluster = DevCluster(options)
+    if options.restore_from is not None:
+        cluster.restore(options.restore_from)
+    return asyncio.run(cluster.run())

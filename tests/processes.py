@@ -51,6 +51,7 @@ class NodeProcess:
         self.seeds = seeds
         self.environment = environment
         self.program = chronik.program()  # another version for tests of upgrades
+        self.flags: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
         self.log = directory / "node.log"
         self.fault_file = directory / "faults.json"
@@ -68,7 +69,7 @@ class NodeProcess:
         inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
-                [*self.program, "start"],
+                [*self.program, "start", *self.flags],
                 cwd=ROOT,
                 stdout=log,
                 stderr=log,

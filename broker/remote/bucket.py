@@ -124,6 +124,8 @@ def problems_of(config: RemoteConfig) -> Iterator[str]:
         yield "remote.url must be s3://BUCKET/PREFIX, the same with gs:// or az://, or file:///DIRECTORY, without a login or a query"
     if config.endpoint and not _is_url(config.endpoint, ("http", "https")):
         yield "remote.endpoint must be http://HOST:PORT or https://HOST:PORT, without a login or a query"
+    if config.backup_interval_ms and not config.url:
+        yield "remote.backup_interval is set, but remote.url is not; name a bucket for the backup"
     if bool(config.access_key) != bool(config.secret_key):
         yield "only one of remote.access_key and remote.secret_key is set; set both or neither"
 

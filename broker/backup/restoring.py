@@ -1,0 +1,156 @@
+"""Fills the empty log store of a new cluster's first node from a backup. Blocks, and never writes to the bucket.
+
+The node is the only voter of each partition; the other nodes receive their replicas when they join. As in a forced recovery, terms and producer
+ids continue far above those that clients have seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import cast
+
+from crc32c import crc32c
+
+from broker.backup.archive import Archive, BackupError, Chain, Manifest
+from broker.config import NodeConfig
+from broker.coordinator.groups.state import GroupsState
+from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.metadata.builder import ImageBuilder, image_records
+from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.records import Record, decode_records, encode_records
+from broker.partition.copy_state import PROMOTED
+from broker.partition.observer import join_state
+from broker.partition.partition import Partition, PartitionContext, TopicConfig
+from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
+from broker.records.control import Marker, marker_batch
+from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
+from broker.settings.live import static_settings
+from raft.api import Clock, Group
+from raft.core.membership import encode, simple
+from wal.api import AppliedState, GroupLog, StartState, WalStore
+from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
+
+
+def saved_image(manifest: Manifest) -> MetadataImage:
+    builder = ImageBuilder(MetadataImage())
+    for record in decode_records(manifest.metadata):
+        builder.apply(record)
+    return builder.image(0)
+
+
+def restore(archive: Archive, manifest: Manifest, store: WalStore, config: NodeConfig, cluster_id: str) -> None:
+    """Everything is fsynced on return. Raises BackupError."""
+    image, voters, term = saved_image(manifest), encode(simple([config.node_id])), manifest.term + TERMS_AHEAD
+    meta = store.create_group(META_GROUP, META_TOPIC, voters)
+    _write(store)  # from now on, no node takes the directory for an empty one
+    defaults = static_settings(config)
+    for topic in image.topics.values():
+        settings = TopicConfig.parse(topic.configs, defaults, config.storage.segment_size_bytes)
+        for partition in topic.partitions:
+            log = store.create_group(partition.group_id, topic.name, voters)
+            log.save_hard_state(term, 0)
+            chain = Chain() if partition.group_id in image.lost else manifest.chains[partition.group_id]
+            try:
+                if topic.name == GROUPS_TOPIC and chain.start is not None:
+                    _begin(log, _groups_state(archive.start(chain.start)))
+                elif chain.index:
+                    _replay(archive, chain, store, log, replace(settings, mirror=topic.origin.mirror) if topic.origin else settings, manifest.time_ms)
+            except BackupError as error:
+                raise BackupError(f"{topic.name}-{partition.partition}: {error}") from error
+    meta.save_hard_state(1, 0)
+    others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
+    records = list(_new_metadata(image, cluster_id, config.node_id, others))
+    meta.append([_next_entry(meta, encode_records(records), len(records))])
+    _write(store)
+
+
+def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Sequence[int]) -> Iterator[Record]:
+    """The saved metadata without everything that concerns the former nodes."""
+
+    def placed(number: int, topic: TopicImage) -> TopicImage:
+        partitions = []
+        for turn, one in enumerate(topic.partitions, number):
+            nodes = [own, *(others[(turn + step) % len(others)] for step in range(min(len(one.replicas) - 1, len(others))))]
+            first = turn % len(nodes)
+            partitions.append(replace(one, replicas=(*nodes[first:], *nodes[:first]), first_voters=(own,), original=(), leaving=()))
+        return replace(topic, partitions=tuple(partitions))
+
+    image = replace(image, brokers={}, replica_generations={}, removals={}, deleting={}, trash={}, tasks={}, answers={}, lost=frozenset())
+    return image_records(
+        replace(
+            image,
+            cluster_id=cluster_id,
+            generations=dict.fromkeys(others, 0),
+            topics={topic.name: placed(number, topic) for number, topic in enumerate(image.topics.values())},
+            broker_configs={node: configs for node, configs in image.broker_configs.items() if node < 0},
+            next_producer_id=image.next_producer_id + PRODUCER_IDS_AHEAD,
+        )
+    )
+
+
+def _groups_state(saved: StartState) -> StartState:
+    """The state of a partition that has these groups and no records. Offsets of open transactions are aborted."""
+    groups = GroupsState()
+    groups.restore(saved.data)
+    for producer_id in {producer_id for entry in groups.entries.values() for producer_id in entry.pending}:
+        groups.replay_marker(producer_id, False)
+    own = StateEncoder().encode(empty_state()._replace(high_watermark=saved.next_offset, log_start_offset=saved.next_offset))
+    return saved._replace(data=join_state(own, groups.capture()))
+
+
+def _begin(log: GroupLog, start: StartState) -> AppliedState:
+    state = AppliedState(start.index, start.data)
+    log.install_snapshot(start.index, start.term, start.next_offset, log.configurations[-1][1])
+    log.start_segment(state)
+    log.capture_state = lambda: state
+    return state
+
+
+def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, settings: TopicConfig, time_ms: int) -> None:
+    """Apply the chain as a follower would, which needs only the group's log and no timers. Then abort the open transactions."""
+    clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
+    partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
+    partition.configure(settings)
+    partition.restore(_begin(log, archive.start(chain.start)) if chain.start else None)
+    partition.attach(cast(Group, SimpleNamespace(log=log)))
+    log.capture_state = partition.capture
+
+    def apply(entries: list[Entry]) -> None:
+        log.append(entries)
+        log.advance_commit(log.last_index)
+        partition.apply(entries)
+        _write(store)
+
+    for entries in archive.entries(chain):
+        apply(
+            [Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one for one in entries]
+        )
+    if chain.start is not None and partition.log_start_offset < chain.start.end_offset:  # retention ran after the cut
+        apply([_next_entry(log, encode_command(LogStart(chain.start.end_offset)), 0)])
+    if settings.mirror and partition.copy_state.phase != PROMOTED:
+        return  # the source ends its own transactions
+    term = log.hard_state.term
+    for producer_id in list(partition.producers.transactions.open):
+        batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, False), time_ms)
+        batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
+        apply([_next_entry(log, bytes(batch), 1)])
+
+
+def _next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:
+    kind = EntryKind.DATA if records else EntryKind.COMMAND
+    return Entry(log.hard_state.term, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, records)
+
+
+def _write(store: WalStore) -> None:
+    """Flush everything that is staged, with the background work that makes room for it."""
+    while True:
+        job = store.next_flush() or store.next_background()
+        if store.disk_full:
+            raise BackupError("the disk is full; this node needs room for one replica of every partition")
+        if job is not None:
+            job.run()
+            job.complete()
+        elif not store.has_staged():
+            return

@@ -1,0 +1,161 @@
+"""All disks of a real cluster are lost, and new nodes begin with its continuous backup."""
+
+import json
+import shutil
+import subprocess
+import time
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource
+
+import chronik
+from benchmarks.ports import free_base
+from broker.backup.archive import Archive
+from broker.config import RemoteConfig
+from broker.remote.bucket import open_bucket
+from tests.integration.support import consume, make_topic, produce, producer_of
+from tests.integration.test_bucket import minio  # noqa: F401
+from tests.integration.test_mirror import ctl
+from tests.processes import ProcessCluster, wait_until
+
+GROUPS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "2"}
+
+
+def wait_saved(cluster, archive):
+    moment = time.time() * 1000
+    producer = producer_of(cluster)
+
+    def saved():
+        produce(producer, "ticks", [b"tick"])
+        manifest = archive.newest()
+        return manifest is not None and manifest.time_ms > moment
+
+    wait_until("a backup", saved, 60)
+
+
+def restoring(directory, nodes, url, environment):
+    cluster = ProcessCluster(directory, nodes, environment)
+    for node in cluster.nodes.values():
+        node.flags = ["--restore-from", url]
+    return cluster
+
+
+def group_of(cluster):
+    return closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "billing"}))
+
+
+@pytest.mark.parametrize("store", [pytest.param("directory", marks=pytest.mark.long), "minio"])
+@pytest.mark.timeout(240)
+def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store):
+    remote, keys = RemoteConfig(url=f"file://{tmp_path}/bucket"), {}
+    if store == "minio":
+        remote = request.getfixturevalue("minio")
+        keys = {f"CHRONIK_REMOTE_{name.upper()}": getattr(remote, name) for name in ("endpoint", "region", "access_key", "secret_key")}
+    archive = Archive(open_bucket(remote))
+    values = [b"%5000d" % number for number in range(600)]
+    saving = {**GROUPS, **keys, "CHRONIK_REMOTE_URL": remote.url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    with ProcessCluster(tmp_path / "old", environment=saving) as cluster:
+        make_topic(cluster, "ticks")
+        make_topic(cluster, "orders", 2, settings={"segment.bytes": "1048576"})
+        produce(producer_of(cluster), "orders", values[:300])
+        with group_of(cluster) as group:
+            group.commit(offsets=[TopicPartition("orders", 0, 123)], asynchronous=False)
+            writer = producer_of(cluster, **{"transactional.id": "writer", "transaction.timeout.ms": 600_000})
+            writer.init_transactions(60)
+            for value, end in ((b"aborted", writer.abort_transaction), (b"committed", writer.commit_transaction), (b"open", writer.flush)):
+                writer.begin_transaction()
+                produce(writer, "orders", [value], 1)
+                end(60)
+            writer.send_offsets_to_transaction([TopicPartition("orders", 0, 200)], group.consumer_group_metadata(), 60)
+        wait_saved(cluster, archive)
+        cluster.nodes[1].kill()
+        produce(producer_of(cluster), "orders", values[300:])
+        wait_saved(cluster, archive)
+        assert cluster.surprises() == []
+    shutil.rmtree(tmp_path / "old")
+    objects = archive.bucket.list()
+
+    with restoring(tmp_path / "new", 3, remote.url, keys) as cluster:
+        first = cluster.nodes[1]
+        assert "Complete up to" in first.log.read_text()
+        wait_until("all replicas", lambda: all(len(one["isr"]) == 3 for one in json.loads(first.get("/admin/cluster/partitions")[1])), 60)
+        first.kill()
+        assert consume(cluster, "orders", 600) == values
+        first.start()
+        cluster.wait_ready()
+        assert produce(producer_of(cluster), "orders", [b"next"]) == [600]
+        writer = producer_of(cluster, **{"transactional.id": "writer"})
+        writer.init_transactions(60)
+        writer.begin_transaction()
+        produce(writer, "orders", [b"later"], 1)
+        writer.commit_transaction(60)
+        assert consume(cluster, "orders", 2, 1) == [b"committed", b"later"]
+        with group_of(cluster) as group:
+            assert group.committed([TopicPartition("orders", 0)], 60)[0].offset == 123
+        admin, resource = AdminClient({"bootstrap.servers": cluster.bootstrap}), ConfigResource("topic", "orders")
+        assert admin.describe_configs([resource])[resource].result(30)["segment.bytes"].value == "1048576"
+        assert cluster.surprises() == []
+    assert archive.bucket.list() == objects
+
+    gone = max(archive.newest().object_names())
+    archive.bucket.delete([gone])
+    node = restoring(tmp_path / "broken", 1, remote.url, keys).nodes[1]
+    try:
+        node.start()
+        assert node.process.wait(60) == 1
+        assert gone in node.log_tail() and "Complete" not in node.log_tail()
+        node.flags = []
+        node.start()
+        assert node.process.wait(60) == 4
+    finally:
+        node.kill()
+
+
+def take_jobs(cluster, count):
+    found = []
+    with closing(ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": "workers"})) as worker:
+        worker.subscribe(["jobs"])
+        wait_until("jobs", lambda: found.extend(job.value() for job in worker.poll(0.2)) or len(found) >= count, 60)
+        worker.commit_sync()
+    return found
+
+
+@pytest.mark.long
+@pytest.mark.timeout(240)
+def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
+    url, views = f"file://{tmp_path}/bucket", ("quota list", "schema get orders-value", "consume table")
+    environment = {**GROUPS, "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    with ProcessCluster(tmp_path / "old", 1, environment) as cluster:
+        for topic in ("ticks", "jobs", "table --config cleanup.policy=compact"):
+            ctl(cluster, f"topic create {topic}")
+        ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
+        ctl(cluster, "quota set producer_byte_rate=10MiB --for-user ann")
+        ctl(cluster, "schema register orders-value -", '"string"')
+        ctl(cluster, "produce table --json", '{"key": "a", "value": "b"}\n')
+        produce(producer_of(cluster), "jobs", [b"done"])
+        assert take_jobs(cluster, 1) == [b"done"]
+        produce(producer_of(cluster), "jobs", [b"waiting"])
+        wait_saved(cluster, Archive(open_bucket(RemoteConfig(url=url))))
+
+        copy = ProcessCluster(tmp_path / "unused", 1)
+        node = copy.nodes[1]
+        node.kafka, node.admin = free_base((0, 1)), free_base((0, 1))
+        ports = ["--kafka-port", str(node.kafka), "--admin-port", str(node.admin)]
+        command = [*chronik.program(), "dev", "--nodes", "1", "--data-dir", tmp_path / "dev", "--format", "json", "--restore-from", url, *ports]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as node.process:
+            try:
+                node.wait_ready()
+                assert [ctl(copy, view) for view in views] == [ctl(cluster, view) for view in views]
+                assert take_jobs(copy, 1) == [b"waiting"]
+            finally:
+                node.terminate()
+
+        (tmp_path / "bucket").rename(tmp_path / "away")
+        (tmp_path / "bucket").touch()
+        produce(producer_of(cluster), "ticks", [b"unsaved"])
+        wait_until("the warning", lambda: "no backup for" in cluster.nodes[1].get("/health")[1], 60)
+        (tmp_path / "bucket").unlink()
+        (tmp_path / "away").rename(tmp_path / "bucket")
+        wait_until("the next backup", lambda: "no backup for" not in cluster.nodes[1].get("/health")[1], 60)
