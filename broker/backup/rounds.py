@@ -21,6 +21,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.records import encode_records
 from broker.remote.bucket import MissingObject
 from broker.remote.owner import claim
+from broker.remote.threads import on_thread
 
 log = logging.getLogger("chronik_cluster")
 
@@ -56,8 +57,8 @@ class Rounds:
     async def run(self, image: MetadataImage, brokers: list[int], time_ms: int) -> None:
         """Save everything that was committed at `time_ms`. Makes no request to the bucket if nothing has changed."""
         if self._last is None:
-            await asyncio.to_thread(claim, self._archive.bucket, image.cluster_id)
-            self._last = await asyncio.to_thread(self._archive.newest)
+            await on_thread(claim, self._archive.bucket, image.cluster_id)
+            self._last = await on_thread(self._archive.newest)
         last = self._last
         if last is not None and last.cluster_id != image.cluster_id:
             raise BackupError(f"remote.url has the backup of cluster {last.cluster_id}; give this cluster another prefix")
@@ -79,11 +80,11 @@ class Rounds:
             for broker, response in saved.items():
                 if response.error:
                     raise BackupError(f"node {broker}: {response.error}")
-                await asyncio.to_thread(self._check_shared, broker, response)
+                await on_thread(self._check_shared, broker, response)
                 chains.update(response.chains)
             term = max((term for term, _, _ in ends.values()), default=0)
             last = Manifest(number, image.cluster_id, time_ms, term, encode_records(image_records(image)), chains, torn)
-            await asyncio.to_thread(self._archive.publish, last)
+            await on_thread(self._archive.publish, last)
             self._last, self._version, self._missing = last, image.version, set()
         await self._collect(last, time_ms)
 
@@ -103,7 +104,7 @@ class Rounds:
         if self._oldest is None and last.number > self._collected:
             self._oldest = (time_ms, last)
         if self._oldest is not None and time_ms >= self._oldest[0] + KEPT_MS:
-            found = await asyncio.to_thread(self._archive.collect, self._oldest[1])
+            found = await on_thread(self._archive.collect, self._oldest[1])
             if missing := last.object_names() - found:
                 log.error("%s and %d more objects of the backup are gone; their partitions are uploaded again", min(missing), len(missing) - 1)
                 self._missing = missing

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
@@ -11,6 +10,7 @@ from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Chain, Piece, data_name, encode_entries
 from broker.remote.bucket import Bucket
+from broker.remote.threads import on_thread
 from wal.api import GroupLog, ReadJob, StartState
 
 READ_BYTES = 4 << 20
@@ -44,13 +44,13 @@ class Saver:
 
     async def flush(self) -> None:
         if self._shared:
-            await asyncio.to_thread(self._bucket.put, self._name, bytes(self._shared))
+            await on_thread(self._bucket.put, self._name, bytes(self._shared))
             self._name, self._shared = data_name(self._number), bytearray()
 
     async def _store(self, data: bytes, index: int, end_offset: int, level: int = 0) -> Piece:
         if len(data) >= SHARED_BYTES:
             name, position = data_name(self._number), 0
-            await asyncio.to_thread(self._bucket.put, name, data)
+            await on_thread(self._bucket.put, name, data)
         else:
             name, position = self._name, len(self._shared)
             self._shared += data

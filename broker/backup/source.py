@@ -16,6 +16,7 @@ from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.transactions.machine import TransactionMachine
 from broker.partition.partition import Partition
 from broker.remote.bucket import Bucket, BucketError
+from broker.remote.threads import on_thread
 from wal.api import ReadJob, StartState
 from wal.entry import GroupId
 from wal.errors import WalError
@@ -104,7 +105,7 @@ class Source:
         return response
 
     async def _save(self, request: Request, cuts: dict[bytes, Cut]) -> Response:
-        saver, response = Saver(await asyncio.to_thread(self._bucket), request.number), Response()
+        saver, response = Saver(await on_thread(self._bucket), request.number), Response()
         for group, chain in request.chains.items():
             if group not in cuts or cuts is not self._cuts:
                 raise BackupError("it has restarted, or another backup has begun")

@@ -1,6 +1,7 @@
 """All disks of a real cluster are lost, and new nodes begin with its continuous backup."""
 
 import json
+import re
 import shutil
 import subprocess
 import time
@@ -15,11 +16,12 @@ from benchmarks.ports import free_base
 from broker.backup.archive import Archive
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
+from tests.integration import test_mirror
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.integration.test_bucket import minio  # noqa: F401
-from tests.integration.test_mirror import ctl
 from tests.processes import ProcessCluster, wait_until
 
+REGISTRY_PORT = "CHRONIK_SCHEMA_REGISTRY_PORT"
 GROUPS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "2"}
 
 
@@ -113,6 +115,15 @@ def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store)
         node.kill()
 
 
+def registry_port(directory):
+    """`dev` chooses it."""
+    return re.search(r"schema_registry_port = (\d+)", next(directory.rglob("*.toml")).read_text())[1]
+
+
+def ctl(cluster, line, stdin=None):
+    return test_mirror.ctl(cluster, line, stdin, REGISTRY=f"127.0.0.1:{cluster.nodes[1].environment[REGISTRY_PORT]}")
+
+
 def take_jobs(cluster, count):
     found = []
     with closing(ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": "workers"})) as worker:
@@ -126,7 +137,7 @@ def take_jobs(cluster, count):
 @pytest.mark.timeout(240)
 def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
     url, views = f"file://{tmp_path}/bucket", ("quota list", "schema get orders-value", "consume table")
-    environment = {**GROUPS, "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    environment = {**GROUPS, REGISTRY_PORT: str(free_base((0,))), "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
     with ProcessCluster(tmp_path / "old", 1, environment) as cluster:
         for topic in ("ticks", "jobs", "table --config cleanup.policy=compact"):
             ctl(cluster, f"topic create {topic}")
@@ -147,6 +158,7 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
         with subprocess.Popen(command, stdout=subprocess.PIPE) as node.process:
             try:
                 node.wait_ready()
+                node.environment[REGISTRY_PORT] = registry_port(tmp_path / "dev")
                 assert [ctl(copy, view) for view in views] == [ctl(cluster, view) for view in views]
                 assert take_jobs(copy, 1) == [b"waiting"]
             finally:

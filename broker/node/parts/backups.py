@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from functools import cache, partial
 
@@ -15,6 +14,7 @@ from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.remote.bucket import BucketError, open_bucket
+from broker.remote.threads import on_thread
 from broker.replicas.group_views import alive_nodes
 from wal.troubles import UNTIL_CLEARED, Trouble
 
@@ -47,7 +47,7 @@ class Backups:
         base = self._base
         if not base.machine.serving:
             self._saved_ms, self._rounds, self._failure = now_ms, None, ""
-        elif not self._busy and now_ms >= self._next_ms:
+        elif not self._busy and now_ms >= self._next_ms and self._member.meta_group.lease_valid():
             self._busy, self._next_ms = True, now_ms + self._interval_ms
             base.tasks.spawn(self._save(now_ms))
         if now_ms - self._saved_ms > 2 * self._interval_ms + GRACE_MS:
@@ -65,7 +65,7 @@ class Backups:
         try:
             if not is_finalized(base.image(), RELEASE_0_3):
                 raise BackupError("backups begin after kraft-ctl upgrade finalize")
-            self._rounds = self._rounds or Rounds(Archive(await asyncio.to_thread(self._bucket)), self._call, self._place)
+            self._rounds = self._rounds or Rounds(Archive(await on_thread(self._bucket)), self._call, self._place)
             await self._rounds.run(base.image(), sorted({base.node_id, *alive_nodes(self._member.driver)}), base.wall_time_ms())
             self._saved_ms, self._failure = now_ms, ""
         except (BackupError, BucketError, OSError) as error:
