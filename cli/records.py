@@ -10,6 +10,7 @@ from broker.metadata.builder import RESOURCE_BROKER
 from broker.metadata.records import ConfigChanged, CredentialChanged, MirrorChanged, Record, decode_records
 from broker.partition.copy_state import CopyState
 from broker.partition.shares import ShareCommand
+from broker.partition.tier_state import TierState
 from broker.partition.state import LogStart, decode_command
 from broker.records.reader import RecordError, read_batches
 from broker.settings import BROKER_SETTINGS, unknown_setting
@@ -38,6 +39,8 @@ def content_of(info: FrameInfo) -> list[Row]:
             return [_shown(record._asdict()) for record in read_batches(info.payload)]
         if kind == "command":
             command = decode_command(bytes(info.payload))
+            if isinstance(command, TierState):
+                return [{"tier": msgspec.to_builtins(msgspec.structs.asdict(command))}]
             if isinstance(command, CopyState):
                 return [{"mirror": msgspec.structs.asdict(command)}]
             if isinstance(command, ShareCommand):

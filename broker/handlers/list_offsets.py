@@ -1,8 +1,7 @@
 """ListOffsets (key 2), versions 1-11: return the offset for a timestamp, or the earliest or latest offset of partitions.
 
 v2 isolation level · v4 leader epoch · v5 OFFSET_NOT_AVAILABLE (KIP-207) · v6 flexible · v7 -3 = record with the largest timestamp (KIP-734) · v8 -4 =
-earliest local (KIP-405) · v9 -5 = latest tiered (KIP-1005) · v10 timeout · v11 -6 = earliest pending upload (KIP-1023). There is no tiered storage:
--4 is the log start offset, -5 and -6 are never found.
+earliest local (KIP-405) · v9 -5 = latest tiered (KIP-1005) · v10 timeout · v11 -6 = earliest pending upload (KIP-1023).
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ def handle(services: Services, request: Request, body: ListOffsetsRequest, reply
             elif asked.timestamp < lowest:
                 answer.error_code = ErrorCode.UNSUPPORTED_VERSION
             else:
-                lookups.append((answer, found, max(asked.timestamp, LATEST_TIERED), asked.current_leader_epoch))
+                lookups.append((answer, found, asked.timestamp, asked.current_leader_epoch))
     _Lookups(request, partial(reply, response), lookups, body.isolation_level == 1).start()
 
 

@@ -90,6 +90,7 @@ class Appender:
         "_log_start_proposed",
         "_log_start_waiting",
         "_log_start_wanted",
+        "tier_command",
         "_marks",
         "_pending",
         "_pending_records",
@@ -137,6 +138,7 @@ class Appender:
         self._expiry = ProducerExpiry()
         self._expired: list[int] = []
         self._log_start_wanted = 0
+        self.tier_command = b""
         self._log_start_proposed = 0
         self._log_start_waiting: list[tuple[int, Callable[[ErrorCode, int], None]]] = []
 
@@ -384,7 +386,7 @@ class Appender:
         self._maybe_drop_refused()
         command = self._next_command()
         if command is not None:
-            if self._pending:
+            if self._pending or self.tier_command:
                 self.group.mark_dirty()
             return Proposal(EntryKind.COMMAND, (command,), len(command), crc32c.crc32c(command), 0)
         if not self._pending:
@@ -450,6 +452,9 @@ class Appender:
         if self._log_start_wanted > self._log_start_proposed:
             self._log_start_proposed = self._log_start_wanted
             return encode_command(LogStart(self._log_start_wanted))
+        if self.tier_command:
+            command, self.tier_command = self.tier_command, b""
+            return command
         if self._expired:
             overlay = self._producers.overlay
             opened = self._producers.transactions.open
@@ -584,6 +589,7 @@ class Appender:
         self._gate.clear()
         never_proposed = self._pending[0].base_offset if self._pending else self._proposed_end
         waiting = [*self._waiting_commit.take_all(), *self._waiting_flush.take_all(), *(item[1] for item in self._waiting_isr)]
+        self.tier_command = b""
         starts, self._log_start_waiting = self._log_start_waiting, []
         self._waiting_isr.clear()
         self._flush_bounds.clear()

@@ -54,6 +54,11 @@ class TopicConfig:
     max_record_bytes: int = ANY_RECORD_BYTES  # decompressed, in a compressed batch
     mirror: str = ""
     closed: bool = False  # by the revert of a mirror
+    tiered: bool = False
+    uploads_paused: bool = False
+    delete_on_disable: bool = False
+    local_retention_ms: int = -2  # negative: as long as the records exist
+    local_retention_bytes: int = -2
 
     @staticmethod
     def parse(configs: Mapping[str, str], defaults: Mapping[str, object] | None = None, file_bytes_max: int = _INT_MAX) -> TopicConfig:
@@ -89,6 +94,11 @@ class TopicConfig:
             timestamp_after_max_ms=source.number("message.timestamp.after.max.ms", 3_600_000, 0, _LONG_MAX),
             replica_lag_time_max_ms=source.number("replica.lag.time.max.ms", 30_000, 1, _LONG_MAX),
             producer_id_expiration_ms=source.number("producer.id.expiration.ms", 86_400_000, 1, _LONG_MAX),
+            tiered=source.text("remote.storage.enable", "").lower() == "true",
+            uploads_paused=source.text("remote.log.copy.disable", "").lower() == "true",
+            delete_on_disable=source.text("remote.log.delete.on.disable", "").lower() == "true",
+            local_retention_ms=source.number("local.retention.ms", -2, -2, _LONG_MAX),
+            local_retention_bytes=source.number("local.retention.bytes", -2, -2, _LONG_MAX),
             throttled_leaders=source.items("leader.replication.throttled.replicas"),
             throttled_followers=source.items("follower.replication.throttled.replicas"),
         )

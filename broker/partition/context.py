@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 from broker.errors import KafkaError
 from broker.partition.observer import Observe
 from broker.partition.read_cache import ReadCache
+from broker.partition.tier_state import NOT_TIERED, RemoteReads, TierState
 from broker.partition.verification import Verify
 from broker.records.expansion import ExpansionLimit
 from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
@@ -67,13 +68,20 @@ class PartitionContext(NamedTuple):
     expansion: ExpansionLimit | None = None
     overfull: Callable[[], bool] = _never
     large_batch_error: Callable[[int], KafkaError | None] = _no_error  # why a size above 16 MiB cannot be one entry now
+    remote: RemoteReads | None = None
 
 
 class Watermarks:
     """Invariant: log_start_offset ≤ high_watermark; neither decreases. Only `Partition.apply`, `restore` and `install` change them."""
 
-    __slots__ = ("high_watermark", "log_start_offset")
+    __slots__ = ("high_watermark", "log_start_offset", "tier")
 
     def __init__(self) -> None:
         self.high_watermark = 0
         self.log_start_offset = 0
+        self.tier: TierState = NOT_TIERED
+
+    @property
+    def local_start_offset(self) -> int:
+        """Records from the log start to here are only in the bucket."""
+        return max(self.log_start_offset, self.tier.local_start_offset)

@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from broker.errors import ErrorCode
+from broker.partition.context import Watermarks
+from broker.partition.tier_state import RemoteReads
 from broker.partition.reading import slice_chunks
 from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES
 from broker.records.contents import timed_batches
@@ -269,6 +271,35 @@ class OffsetSearch:
             self._done(error, -1, -1, -1)
         else:
             self._done(ErrorCode.NONE, found.timestamp, found.offset, found.leader_epoch)
+
+
+Answer = Callable[[ErrorCode, int, int, int], None]
+
+
+def search_tiers(marks: Watermarks, remote: RemoteReads | None, timestamp_ms: int, search_disk: Callable[[Answer], None], done: Answer) -> None:
+    """Search the bucket and then the disk. Start again if records leave the disk meanwhile, because both searches would miss them."""
+    border = marks.tier.local_start_offset
+
+    def after_bucket(error: ErrorCode, timestamp: int, offset: int, epoch: int) -> None:
+        def after_disk(disk_error: ErrorCode, disk_timestamp: int, disk_offset: int, disk_epoch: int) -> None:
+            if marks.tier.local_start_offset != border:
+                search_tiers(marks, remote, timestamp_ms, search_disk, done)
+            elif disk_error is ErrorCode.NONE and offset >= 0 and timestamp >= disk_timestamp:
+                done(error, timestamp, offset, epoch)
+            else:
+                done(disk_error, disk_timestamp, disk_offset, disk_epoch)
+
+        if error is not ErrorCode.NONE or (offset >= 0 and timestamp_ms >= 0):
+            done(error, timestamp, offset, epoch)
+        else:
+            search_disk(after_disk)
+
+    if border <= marks.log_start_offset:
+        after_bucket(ErrorCode.NONE, -1, -1, -1)
+    elif remote is None:
+        done(ErrorCode.KAFKA_STORAGE_ERROR, -1, -1, -1)
+    else:
+        remote.search(marks.tier.spans, marks.log_start_offset, border, timestamp_ms, after_bucket)
 
 
 def first_in_memory(log: GroupLog) -> int:

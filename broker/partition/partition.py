@@ -8,6 +8,7 @@ by wall clock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import crc32c
@@ -20,15 +21,16 @@ from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.copy_state import PROMOTED, CopyState
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.isr import members
-from broker.partition.lookup import OffsetSearch
+from broker.partition.lookup import OffsetSearch, search_tiers
 from broker.partition.observer import APPLY_BYTES, Observer, join_state, split_state
 from broker.partition.preparing import Preparer
 from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, ProducerTable
 from broker.partition.reading import Reader
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.shares import ShareCommand, ShareLog
-from broker.partition.state import LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
+from broker.partition.state import LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state, encode_command
 from broker.partition.survey import TimestampSurvey
+from broker.partition.tier_state import TierState
 from broker.partition.transactions import TransactionIndex
 from broker.partition.verification import Then, TransactionGate, Verification, produce_error
 from broker.partition.waiters import FetchWaiters
@@ -47,6 +49,7 @@ EARLIEST: Final = -2
 MAX_TIMESTAMP: Final = -3
 EARLIEST_LOCAL: Final = -4
 LATEST_TIERED: Final = -5
+EARLIEST_PENDING_UPLOAD: Final = -6
 _INTERNAL: Final = AppendResult(ErrorCode.INVALID_TOPIC_EXCEPTION, message="clients cannot write to internal topics")
 
 
@@ -153,6 +156,19 @@ class Partition:
     @property
     def log_start_offset(self) -> int:
         return self._marks.log_start_offset
+
+    @property
+    def local_start_offset(self) -> int:
+        return self._marks.local_start_offset
+
+    @property
+    def tier(self) -> TierState:
+        return self._marks.tier
+
+    def propose_tier(self, state: TierState) -> None:
+        """Only on the leader. The command may get lost; `tier` shows whether it has acted."""
+        self._appender.tier_command = encode_command(state)
+        self._group.mark_dirty()
 
     @property
     def log_end_offset(self) -> int:
@@ -306,6 +322,10 @@ class Partition:
             self.shares.apply(command)
         elif isinstance(command, CopyState):
             self._apply_copy_state(command)
+        elif isinstance(command, TierState):
+            if command.follows(self._marks.tier):
+                self._marks.tier = command
+                self._move_log_start(self._marks.log_start_offset)
         elif isinstance(command, LogStart):
             self._move_log_start(command.offset)
         else:
@@ -321,7 +341,7 @@ class Partition:
     def _move_log_start(self, offset: int) -> None:
         marks = self._marks
         marks.log_start_offset = max(marks.log_start_offset, min(offset, marks.high_watermark))
-        self._producers.transactions.aborted.trim(marks.log_start_offset)
+        self._producers.transactions.aborted.trim(marks.local_start_offset)
         if self._max_timestamp_offset < marks.log_start_offset:
             self._max_timestamp_offset = -1  # its batch is deleted; the timestamp is still an upper bound
         if marks.log_start_offset == marks.high_watermark:
@@ -331,7 +351,7 @@ class Partition:
     def _release(self) -> None:
         log = self._group.log
         log.delete_delay_ms = self._appender.config.file_delete_delay_ms
-        log.release(self._marks.log_start_offset)
+        log.release(self._marks.local_start_offset)
 
     def _start_segment(self) -> bool:
         """Begin a new segment after the last applied entry. False: after a restart, that entry may be in the middle of a segment."""
@@ -365,7 +385,7 @@ class Partition:
         """Begin a new segment if `active`, the last of `segments`, is too old or too large, or if all of its records are deleted."""
         if active.first_index > self._applied_index or self._group.log.quarantined:
             return False
-        emptied = active.first_offset < active.end_offset <= self._marks.log_start_offset
+        emptied = active.first_offset < active.end_offset <= self._marks.local_start_offset
         return self._rolling.is_due(active, emptied, self._context.wall_time_ms()) and self._start_segment()
 
     def on_leadership(self, leader: bool) -> None:
@@ -428,6 +448,7 @@ class Partition:
                 self.survey.end_offset,
                 self.shares.capture(),
                 self._appender.copy_state,
+                marks.tier,
             )
         )
         return own if self._observer is None else join_state(own, self._observer.capture())
@@ -458,6 +479,7 @@ class Partition:
         self._producers.restore(state.producers, state.transactions)
         self.shares.restore(state.shares)
         self._appender.copy_state = state.copy
+        self._marks.tier = state.tier
         self._reader.forget()  # the log may have been replaced too
         self._captured = None
         self._applied_index = index
@@ -554,7 +576,7 @@ class Partition:
         counted = self._marks.high_watermark - self._applied_from
         if counted:
             return max(records, records * self._applied_bytes // counted)
-        stored = max(self._marks.high_watermark - self._marks.log_start_offset, records)
+        stored = max(self._marks.high_watermark - self._marks.local_start_offset, records)
         return max(records, records * self._group.log.size_bytes // stored)
 
     def add_waiter(self, waiter: Callable[[], None]) -> None:
@@ -575,8 +597,9 @@ class Partition:
             done(error, -1, -1, -1)
         elif timestamp_ms == LATEST:
             done(ErrorCode.NONE, -1, self.last_stable_offset if read_committed else marks.high_watermark, group.term)
-        elif timestamp_ms in (EARLIEST, EARLIEST_LOCAL):
-            done(ErrorCode.NONE, -1, marks.log_start_offset, self._epoch_at(marks.log_start_offset))
+        elif timestamp_ms in (EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
+            offset = self._boundary(timestamp_ms)
+            done(ErrorCode.NONE, -1, offset, self._epoch_at(offset))
         elif (timestamp_ms >= 0 or timestamp_ms == MAX_TIMESTAMP) and self.survey.delays_seeks:
 
             def again(succeeded: bool) -> None:
@@ -586,12 +609,23 @@ class Partition:
                     done(ErrorCode.KAFKA_STORAGE_ERROR, -1, -1, -1)
 
             self.survey.step(group, again)
+        elif timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
+            done(ErrorCode.INVALID_REQUEST, -1, -1, -1)
+        else:
+            search_tiers(marks, self._context.remote, timestamp_ms, partial(self._search_disk, timestamp_ms, read_committed), done)
+
+    def _boundary(self, which: int) -> int:
+        marks = self._marks
+        if which in (EARLIEST, EARLIEST_LOCAL):
+            return marks.log_start_offset if which == EARLIEST else marks.local_start_offset
+        end = marks.tier.end_offset
+        return end - 1 if which == LATEST_TIERED or not end else max(end, marks.log_start_offset)
+
+    def _search_disk(self, timestamp_ms: int, read_committed: bool, done: Callable[[ErrorCode, int, int, int], None]) -> None:
+        if not self._group.serving:
+            done(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1, -1, -1)
         elif timestamp_ms == MAX_TIMESTAMP:
             self._search(read_committed, done).newest(*self._newest())
-        elif timestamp_ms == LATEST_TIERED:
-            done(ErrorCode.NONE, -1, -1, -1)
-        elif timestamp_ms < 0:
-            done(ErrorCode.INVALID_REQUEST, -1, -1, -1)
         elif timestamp_ms > self._newest()[0]:
             done(ErrorCode.NONE, -1, -1, -1)
         else:
@@ -600,11 +634,17 @@ class Partition:
     def _search(self, read_committed: bool, done: Callable[[ErrorCode, int, int, int], None]) -> OffsetSearch:
         marks = self._marks
         end = self.last_stable_offset if read_committed else marks.high_watermark
-        return OffsetSearch(self._group, (marks.log_start_offset, end, marks.high_watermark), self._context.max_decompressed_bytes, done)
+        return OffsetSearch(self._group, (marks.local_start_offset, end, marks.high_watermark), self._context.max_decompressed_bytes, done)
+
+    def epochs(self) -> list[tuple[int, int]]:
+        """Return (leader epoch, first offset) for both tiers."""
+        remote = self._marks.tier.epochs
+        last = remote[-1][0] if remote else -1
+        return list(remote) + [(term, first_offset) for term, _, first_offset in self._group.log.term_runs() if term > last]
 
     def _epoch_at(self, offset: int) -> int:
         epoch = -1
-        for term, _, first_offset in self._group.log.term_runs():
+        for term, first_offset in self.epochs():
             if first_offset > offset:
                 break
             epoch = term
@@ -624,7 +664,7 @@ class Partition:
         if leader_epoch < 0 or leader_epoch > self._group.term:
             return ErrorCode.NONE, -1, -1
         found = leader_epoch
-        for term, _, first_offset in self._group.log.term_runs():
+        for term, first_offset in self.epochs():
             if term > leader_epoch:
                 return ErrorCode.NONE, found, max(marks.log_start_offset, min(first_offset, marks.high_watermark))
             found = term

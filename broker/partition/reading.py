@@ -17,6 +17,8 @@ from broker.partition.appending import Appender
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.disk_reads import DiskReads
 from broker.partition.producers import ProducerTable
+from broker.partition.tier_state import Block
+from broker.partition.transactions import AbortedIndex
 from broker.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
 from broker.records.builder import gap_batch
 from wal.entry import RANGE, Buffer, Entry, EntryKind, GroupId
@@ -61,11 +63,12 @@ class Reader:
     would read a large batch of every partition from disk, and return only one of them.
     """
 
-    __slots__ = ("_appender", "_disk", "_marks", "_producers", "_too_small", "cursors")
+    __slots__ = ("_appender", "_disk", "_marks", "_producers", "_remote", "_too_small", "cursors")
 
     def __init__(self, context: PartitionContext, group_id: GroupId, marks: Watermarks, producers: ProducerTable, appender: Appender) -> None:
         self._disk = DiskReads(group_id, context.read_cache, context.clock)
         self._marks = marks
+        self._remote = context.remote
         self._producers = producers
         self._appender = appender
         self._too_small: dict[int, int] = {}
@@ -90,14 +93,14 @@ class Reader:
         group = self._appender.group
         if 0 <= current_leader_epoch < group.term:
             return ErrorCode.FENCED_LEADER_EPOCH
-        if current_leader_epoch <= group.term and group.follows_leader() and self._marks.log_start_offset <= offset <= group.log.next_offset:
+        if current_leader_epoch <= group.term and group.follows_leader() and self._marks.local_start_offset <= offset <= group.log.next_offset:
             return ErrorCode.NONE
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     def redirect(self, offset: int, current_leader_epoch: int, brokers: Collection[int]) -> ReadResult | None:
         """See `broker.partition.api.Partition.redirect`."""
         group, marks = self._appender.group, self._marks
-        if self.fenced(current_leader_epoch) is ErrorCode.NONE and marks.log_start_offset <= offset <= marks.high_watermark:
+        if self.fenced(current_leader_epoch) is ErrorCode.NONE and marks.local_start_offset <= offset <= marks.high_watermark:
             for broker in group.current_followers():
                 if broker in brokers:
                     group.hasten_commits(True)
@@ -136,6 +139,9 @@ class Reader:
             return
         log = self._appender.group.log
         wanted = offset, max_bytes, read_committed, min_one, empty_reads, as_follower
+        if offset < self._marks.tier.local_start_offset:
+            self._read_remote(wanted, done)
+            return
         index = log.index_of_offset(offset)
         entries: Sequence[Entry] | None = log.memory_slice(index, max(max_bytes, 1)) if index is not None else None
         if entries is not None:
@@ -173,6 +179,8 @@ class Reader:
                 done(self._result(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             elif offset < self._marks.log_start_offset:
                 done(self._result(ErrorCode.OFFSET_OUT_OF_RANGE))
+            elif offset < self._marks.tier.local_start_offset:  # its aborted transactions are now in the bucket only
+                self._read_remote(wanted, done)
             elif entries is not None and not entries:
                 done(self._result(ErrorCode.KAFKA_STORAGE_ERROR))
             else:
@@ -191,6 +199,28 @@ class Reader:
 
         self._disk.read(self._appender.group, next_offset, size_bytes, self._marks.high_watermark, finish)
 
+    def _read_remote(self, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
+        offset, term = wanted[0], self._appender.group.term
+
+        def finish(block: Block | None) -> None:
+            if self.fenced(term) is not ErrorCode.NONE:
+                done(self._result(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            elif offset < self._marks.log_start_offset:
+                done(self._result(ErrorCode.OFFSET_OUT_OF_RANGE))
+            elif block is None:
+                done(self._result(ErrorCode.KAFKA_STORAGE_ERROR))
+            else:
+                result, reached = self._gather((block.entry,), wanted, block.aborted)
+                if result.size:
+                    done(result)
+                else:
+                    self._found_nothing(result, reached, wanted, done)
+
+        if self._remote is None:
+            finish(None)
+        else:
+            self._remote.read(self._marks.tier.spans, offset, finish)
+
     def _found_nothing(self, result: ReadResult, reached: int, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
         """Respond after a read without batches. If compaction has removed everything up to `reached`, go on there. If nothing follows soon, return a
         batch without records, which moves the consumer on: otherwise it would ask for the same offset again and again."""
@@ -206,13 +236,14 @@ class Reader:
             bridge = gap_batch(max(offset, reached - 0x7FFFFFFF), reached - 1)
             done(result._replace(chunks=(bridge,), size=len(bridge)))
 
-    def _gather(self, entries: Sequence[Entry], wanted: Wanted) -> tuple[ReadResult, int]:
+    def _gather(self, entries: Sequence[Entry], wanted: Wanted, remote: AbortedIndex | None = None) -> tuple[ReadResult, int]:
         """Return the part of `entries` that may be returned, and the offset after it."""
         offset, max_bytes, read_committed, min_one, _, _ = wanted
         marks, stable = self._marks, self.last_stable_offset
         end = stable if read_committed else marks.high_watermark
         chunks, size, reached = gather(entries, offset, end, max_bytes, min_one, self.cursors)
-        aborted = self._producers.transactions.aborted.overlapping(offset, reached) if read_committed and size else ()
+        index = self._producers.transactions.aborted if remote is None else remote
+        aborted = index.overlapping(offset, reached) if read_committed and size else ()
         return ReadResult(ErrorCode.NONE, chunks, size, marks.high_watermark, stable, marks.log_start_offset, aborted), reached
 
     def _result(self, error: ErrorCode) -> ReadResult:

@@ -9,6 +9,7 @@ Two fields may follow, which version 0.1.0 skips: `timestamp` at the end of a pr
 `broker.partition.survey`; if it is missing, the high watermark). Each replica resets the latter by itself, so it may differ between them.
 Then `shares` may follow, the bytes of `broker.partition.shares.ShareLog.capture`, and then the `CopyState` of a mirrored partition.
 Command 1: [version, type, …]. Type 1 = log start: offset. Type 2 = expiry of producers: their ids. Type 3: `ShareCommand`. Type 4: `CopyState`.
+Type 5: `TierState`, which also ends the state of a tiered partition.
 
 To change a format, add a version, keep reading the old ones, and write the old one until every node of a cluster can read the new one.
 """
@@ -24,6 +25,7 @@ from broker.partition.copy_state import NOT_COPIED, CopyState
 from broker.partition.observer import join_state, split_state
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.shares import ShareCommand, decode_share_command
+from broker.partition.tier_state import NOT_TIERED, TierState
 from broker.partition.transactions import AbortedIndex, TransactionIndex
 from wal.errors import DamageError, check
 
@@ -32,6 +34,7 @@ COMMAND_VERSION = 1
 _LOG_START = 1
 _EXPIRE = 2
 _COPY = 4
+_TIER = 5
 _ABORTED_FIELD = 6
 
 
@@ -47,6 +50,7 @@ class PartitionState(NamedTuple):
     survey_end_offset: int = 0
     shares: bytes = b""
     copy: CopyState = NOT_COPIED
+    tier: TierState = NOT_TIERED
 
 
 class LogStart(NamedTuple):
@@ -61,7 +65,7 @@ class ExpireProducers(NamedTuple):
     producer_ids: tuple[int, ...]
 
 
-Command = LogStart | ExpireProducers | ShareCommand | CopyState
+Command = LogStart | ExpireProducers | ShareCommand | CopyState | TierState
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -91,12 +95,15 @@ class _StoredState(msgspec.Struct, frozen=True, array_like=True):
     survey_end_offset: int = -1
     shares: bytes = b""
     copy: CopyState = NOT_COPIED
+    tier: TierState = NOT_TIERED
 
 
 _state_decoder = msgspec.msgpack.Decoder(_StoredState)
 _command_decoder = msgspec.msgpack.Decoder(tuple[int, int, int | list[int]])
 _copy_decoder = msgspec.msgpack.Decoder(CopyState)
 _COPY_PREFIX = bytes((0x93, COMMAND_VERSION, _COPY))
+_tier_decoder = msgspec.msgpack.Decoder(TierState)
+_TIER_PREFIX = bytes((0x93, COMMAND_VERSION, _TIER))
 
 
 class StateEncoder:
@@ -119,6 +126,8 @@ class StateEncoder:
         optional: tuple[object, ...] = (state.shares,) if state.shares else ()
         if state.copy != NOT_COPIED:
             optional = (state.shares, state.copy)
+        if state.tier.version:
+            optional = (state.shares, state.copy, state.tier)
         return _encoder.encode((STATE_VERSION, *state[:4], producers, state.transactions.aborted.encode(), state.survey_end_offset, *optional))
 
 
@@ -144,6 +153,7 @@ def decode_state(data: bytes) -> PartitionState:
         survey_end,
         stored.shares,
         stored.copy,
+        stored.tier,
     )
 
 
@@ -158,7 +168,9 @@ def without_aborted(data: bytes) -> bytes:
     return join_state(own, observed) if observed else own
 
 
-def encode_command(command: LogStart | ExpireProducers | CopyState) -> bytes:
+def encode_command(command: LogStart | ExpireProducers | CopyState | TierState) -> bytes:
+    if isinstance(command, TierState):
+        return _encoder.encode((COMMAND_VERSION, _TIER, command))
     if isinstance(command, CopyState):
         return _encoder.encode((COMMAND_VERSION, _COPY, command))
     if isinstance(command, LogStart):
@@ -171,6 +183,8 @@ def decode_command(data: bytes) -> Command:
     if (shares := decode_share_command(data)) is not None:
         return shares
     try:
+        if data.startswith(_TIER_PREFIX):
+            return _tier_decoder.decode(data[len(_TIER_PREFIX) :])
         if data.startswith(_COPY_PREFIX):
             return _copy_decoder.decode(data[len(_COPY_PREFIX) :])
         version, kind, argument = _command_decoder.decode(data)

@@ -74,7 +74,7 @@ class TimestampSurvey:
 
     @property
     def pending(self) -> bool:
-        return self.end_offset > self._offset and self.end_offset > self._marks.log_start_offset
+        return self.end_offset > self._offset and self.end_offset > self._marks.local_start_offset
 
     @property
     def delays_seeks(self) -> bool:
@@ -82,7 +82,7 @@ class TimestampSurvey:
 
     def first_offset_at(self, timestamp_ms: int) -> int:
         """The offset from which the time index may miss a record with a timestamp ≥ `timestamp_ms`; -1 if it misses none."""
-        start = self._marks.log_start_offset
+        start = self._marks.local_start_offset
         return next((span.first_offset for span in self._spans if span.max_timestamp >= timestamp_ms and span.end_offset > start), -1)
 
     def corrected(self, segments: Sequence[SegmentSummary]) -> Sequence[SegmentSummary]:
@@ -105,7 +105,7 @@ class TimestampSurvey:
             self._waiting.append(done)
             return
         findings = _Findings()
-        wanted = Wanted(0, max(self._offset, self._marks.log_start_offset), self.end_offset, 0)
+        wanted = Wanted(0, max(self._offset, self._marks.local_start_offset), self.end_offset, 0)
         job = SearchJob(findings.search, wanted, group.log.read_job_at_offset(wanted.start_offset, PIECE_BYTES))
         self._waiting.append(done)
         group.read(job, partial(self._on_read, job, findings, wanted.end_offset))

@@ -49,6 +49,16 @@ class AbortedIndex:
         found.sort(key=_by_first_offset)
         return found
 
+    def part(self, start_offset: int, end_offset: int) -> AbortedIndex:
+        """Return a copy with the rows that `overlapping` finds between these offsets."""
+        found, rows = AbortedIndex(), self._rows
+        for at in range(_FIELDS * self._ended_below(start_offset), len(rows), _FIELDS):
+            if rows[at + 1] < end_offset:
+                found._rows.extend(rows[at : at + _FIELDS])
+            if rows[at + 3] >= end_offset:
+                break
+        return found
+
     def trim(self, log_start_offset: int) -> None:
         """Drop the transactions that ended below the log start."""
         del self._rows[: _FIELDS * self._ended_below(log_start_offset)]

@@ -79,6 +79,11 @@ class Bucket:
             pages = self._store.list(folder.rstrip("/") or None)
             return sorted(Stored(one["path"], one["size"], int(one["last_modified"].timestamp() * 1000)) for page in pages for one in page)
 
+    def folders(self, folder: str) -> Sequence[str]:
+        """Return the last parts of the names of the folders in `folder`."""
+        with self._request("list", folder):
+            return sorted(name.rpartition("/")[2] for name in self._store.list_with_delimiter(folder)["common_prefixes"])
+
     def delete(self, names: Iterable[str]) -> None:
         """Objects that do not exist are skipped."""
         for name in names:

@@ -154,7 +154,7 @@ class Retention:
         found: Deletion | None = None
         if partition.observer is not None:
             self._renew(partition, partition.observer, superseded(segments, start, end) if partition.observer.may_trim() else None)
-        elif config.deletes:
+        elif config.deletes and partition.local_start_offset == start:  # otherwise `broker.tiering` deletes the oldest records
             self._maybe_warn(partition)
             segments, grace = partition.shares.record_bytes(segments), Grace(self._check_interval_ms, partition.appended_ms)
             found = expired(segments, start, end, config, self._wall_time_ms(), grace)

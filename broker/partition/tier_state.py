@@ -1,0 +1,68 @@
+"""The replicated pointers to a partition's records in a bucket (docs/formats/remote.md), and the interface for reading them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from broker.errors import ErrorCode
+from broker.partition.transactions import AbortedIndex
+from wal.entry import Entry
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A range of bytes in an object, which stands for the records from `first_offset` to before `end_offset`.
+
+    At level 0 the bytes are a block of records, and above it a list of spans. `size_bytes` counts the batches of all blocks below.
+    Retention counts from `newest_ms`, which is the time of the upload for records without timestamps.
+    """
+
+    level: int
+    first_offset: int
+    end_offset: int
+    size_bytes: int
+    max_timestamp: int
+    newest_ms: int
+    url: str
+    name: str
+    position: int
+    length: int
+    crc: int
+
+
+class TierState(msgspec.Struct, frozen=True, array_like=True):
+    """Also the command that sets it, which acts only if its `version` is the next one.
+
+    Invariants: `spans` cover all offsets from the log start to `end_offset`; local_start_offset ≤ end_offset; no offset decreases.
+    Objects below `swept_offset` are deleted. `epochs` has (leader epoch, first offset) for the records that have left the disks.
+    """
+
+    version: int = 0
+    end_offset: int = 0
+    local_start_offset: int = 0
+    swept_offset: int = 0
+    spans: tuple[Span, ...] = ()
+    epochs: tuple[tuple[int, int], ...] = ()
+
+    def follows(self, before: TierState) -> bool:
+        return self.version == before.version + 1
+
+
+NOT_TIERED = TierState()
+
+
+class Block(NamedTuple):
+    """Batches in the form of one entry, and the aborted transactions that reach into them."""
+
+    entry: Entry
+    aborted: AbortedIndex
+
+
+class RemoteReads(Protocol):
+    def read(self, spans: Sequence[Span], offset: int, done: Callable[[Block | None], None]) -> None:
+        """Get the block with `offset`. None means that the bucket has failed or is slow."""
+
+    def search(self, spans: Sequence[Span], start: int, end: int, timestamp_ms: int, done: Callable[[ErrorCode, int, int, int], None]) -> None:
+        """Answer ListOffsets for the offsets from `start` to before `end`. A negative timestamp asks for the largest one."""

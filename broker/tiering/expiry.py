@@ -1,0 +1,79 @@
+"""Decides which records leave the disks, which leave the bucket, and which objects are no longer needed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from broker.partition.partition import Partition
+from broker.partition.retention import entries_bytes, expired
+from broker.partition.tier_state import Span, TierState
+from broker.tiering.objects import parse_name
+from broker.tiering.store import Store
+
+
+def uploadable(partition: Partition) -> int:
+    """The end of the last sealed segment in which all transactions have ended."""
+    stable = partition.last_stable_offset
+    return max((one.end_offset for one in partition.segments()[:-1] if one.end_offset <= stable), default=0)
+
+
+def releasable(partition: Partition, now_ms: int, disk_short: bool) -> int:
+    """The offset below which records may leave the disks. Unfinished jobs of queues stay while there is room."""
+    config, uploaded = partition.config, partition.tier.end_offset
+    if disk_short:
+        return uploaded
+    if (unfinished := partition.shares.first_unfinished()) is not None:
+        uploaded = min(uploaded, unfinished)
+    local = replace(config, retention_ms=config.local_retention_ms, retention_bytes=config.local_retention_bytes)
+    found = expired(partition.segments(), partition.local_start_offset, uploaded, local, now_ms)
+    return found.offset if found else 0
+
+
+async def live_bytes(store: Store, spans: Sequence[Span], start: int) -> int:
+    """The size of the blocks that have records from `start` on."""
+    size = 0
+    for span in spans:
+        if span.end_offset > start:
+            size += await live_bytes(store, await store.children(span), start) if span.level and span.first_offset < start else span.size_bytes
+    return size
+
+
+async def expired_offset(store: Store, partition: Partition, now_ms: int) -> int:
+    """The log start that retention.ms and retention.bytes demand. Records in both tiers count once, and failed uploads never."""
+    config, tier, offset = partition.config, partition.tier, partition.log_start_offset
+    surplus = -1
+    if config.retention_bytes >= 0:
+        segments = partition.shares.record_bytes(partition.segments())
+        local = sum(entries_bytes(one) for one in segments if tier.end_offset <= one.first_offset < one.end_offset)
+        surplus = local + await live_bytes(store, tier.spans, offset) - config.retention_bytes
+    stack = list(reversed(tier.spans)) if surplus >= 0 or config.retention_ms >= 0 else []
+    while stack:
+        span = stack.pop()
+        if span.end_offset <= offset:
+            continue
+        whole = span.first_offset >= offset or not span.level
+        if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < now_ms - span.newest_ms:
+            offset, surplus = span.end_offset, surplus - span.size_bytes
+        elif span.level:
+            stack += reversed(await store.children(span))
+        else:
+            break
+    return offset
+
+
+async def garbage(store: Store, names: Sequence[str], tier: TierState, log_start_offset: int, deleted_offset: int) -> list[str]:
+    """Return the objects below `deleted_offset`, and those of failed uploads, which overlap the ones that took their place.
+
+    `tier` may be outdated. Every later command adds only objects that end after its end, and these are left alone.
+    """
+    ours = await store.on_thread(lambda: sorted((*parsed, name) for name in names if (parsed := parse_name(name))))
+    found = []
+    reached = (0, 0)
+    for at, (level, first, end, name) in enumerate(ours):
+        overlaps = (level, first) < reached or (at + 1 < len(ours) and ours[at + 1][:2] < (level, end))
+        reached = max(reached, (level, end))
+        suspect = overlaps and log_start_offset < end <= tier.end_offset
+        if end <= deleted_offset or (suspect and all(span.name != name for span in await store.path(tier.spans, end - 1))):
+            found.append(name)
+    return found

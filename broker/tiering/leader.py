@@ -1,0 +1,115 @@
+"""The steps by which the leader of a partition changes its tiers. Objects come first and the command last, so any step may be interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from broker.partition.partition import Partition
+from broker.partition.tier_state import TierState
+from broker.tiering.expiry import garbage
+from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records
+from broker.tiering.store import Store
+from wal.entry import Entry
+
+OBJECT_BYTES = 16 << 20
+ENTRY_BYTES = 400
+"""The memory of an entry without its payload."""
+FANOUT = 16
+COMMIT_POLLS = 500
+
+
+class Interrupted(Exception):
+    """The leadership or the log has changed. The next round starts from the committed state."""
+
+
+class TierLeader:
+    """One per partition and term. `may_have_orphans`: an upload of this or an earlier leader may have failed."""
+
+    def __init__(self, partition: Partition, store: Store, folder: str, new_id: Callable[[], bytes]) -> None:
+        self.partition, self.term = partition, partition.leader_epoch
+        self._store, self._folder, self._new_id = store, folder, new_id
+        self.may_have_orphans = True
+        self.retry_ms = 0
+        self.next_expiry_ms = 0
+        self.next_sweep: tuple[int, int] | None = None  # the time, and the log start when it was planned
+
+    @property
+    def leads(self) -> bool:
+        return self.partition.leader_epoch == self.term and self.partition.group.serving
+
+    async def _commit(self, before: TierState, **changes: Any) -> None:
+        partition, state = self.partition, replace(before, version=before.version + 1, **changes)
+        if self.leads:
+            partition.propose_tier(state)
+        for _ in range(COMMIT_POLLS):
+            if not self.leads or partition.tier.version != before.version:
+                break
+            await asyncio.sleep(0.01)
+        if partition.tier != state:
+            raise Interrupted("the replicas have not confirmed the upload")
+
+    async def _read(self, offset: int, end: int, left_bytes: int) -> tuple[list[Entry], int]:
+        group = self.partition.group
+        entries: list[Entry] = []
+        while offset < end and left_bytes > 0:
+            if not self.leads:
+                raise Interrupted("the leader has changed")
+            job = group.log.read_job_at_offset(offset, min(left_bytes, 4 * BLOCK_BYTES))
+            done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+            group.read(job, done.set_result)
+            error = await asyncio.shield(done)
+            if error or not job.entries or (reached := job.entries[-1].base_offset + job.entries[-1].record_count) <= offset:
+                raise Interrupted(f"offset {offset} cannot be read from the disk: {error or 'it is gone'}")
+            entries += job.entries
+            offset, left_bytes = reached, left_bytes - sum(entry.size + ENTRY_BYTES for entry in job.entries)
+        return entries, min(offset, end)
+
+    async def upload(self, end: int, now_ms: int) -> None:
+        """Add one object with the next records before `end`."""
+        size_bytes = min(OBJECT_BYTES, self._store.memory.limit_bytes // 64)
+        account = self._store.memory.account("remote transfers")
+        account.add(2 * size_bytes)
+        try:
+            await self._upload(end, size_bytes, now_ms)
+        finally:
+            account.add(-2 * size_bytes)
+
+    async def _upload(self, end: int, size_bytes: int, now_ms: int) -> None:
+        partition, store, before = self.partition, self._store, self.partition.tier
+        start, count = max(before.end_offset, partition.log_start_offset), partition.compactions
+        entries, end = await self._read(start, end, size_bytes)
+        if not entries or not self.leads or partition.compactions != count:
+            raise Interrupted("the log has changed while it was read")
+        aborted = partition.producers.transactions.aborted.part(start, end)
+        name = object_name(self._folder, start, end, 1, self._new_id())
+        span, data = await store.on_thread(partial(pack_records, entries, start, end, aborted, store.url, name, now_ms))
+        await store.put(name, data)
+        spans = [*(one for one in before.spans if one.end_offset > partition.log_start_offset), span]
+        while len(spans) >= FANOUT and spans[-FANOUT].level == span.level:
+            name = object_name(self._folder, spans[-FANOUT].first_offset, end, span.level + 1, self._new_id())
+            span, data = pack_index(spans[-FANOUT:], store.url, name)
+            await store.put(name, data)
+            spans[-FANOUT:] = [span]
+        await self._commit(before, end_offset=end, spans=tuple(spans))
+
+    async def release(self, offset: int) -> None:
+        """Let all replicas delete their files below `offset`."""
+        partition = self.partition
+        if offset > partition.local_start_offset:
+            epochs = [one for one in partition.epochs() if one[1] <= offset]
+            deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
+            await self._commit(partition.tier, local_start_offset=offset, epochs=tuple(epochs[deleted:]))
+
+    async def sweep(self, offset: int) -> None:
+        """Delete the objects below `offset`, which is not above the log start, and orphans."""
+        store, tier, start = self._store, self.partition.tier, self.partition.log_start_offset
+        names = await store.call(lambda bucket: [one.name for one in bucket.list(self._folder)])
+        if unneeded := await garbage(store, names, tier, start, offset):
+            await store.call(lambda bucket: bucket.delete(unneeded))
+        if offset > tier.swept_offset:
+            await self._commit(tier, swept_offset=offset, spans=tuple(one for one in tier.spans if one.end_offset > offset))
