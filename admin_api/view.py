@@ -69,6 +69,14 @@ class ClusterUpgrade(Protocol):
     async def finalize(self) -> Json: ...
 
 
+class RemoteStorage(Protocol):
+    """`broker.node.administration.remote` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+
+    async def status(self) -> Json: ...
+
+    async def verify(self, topic: str, partition: int, offset: int) -> Json: ...
+
+
 class ClusterOperations(Protocol):
     """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
@@ -80,6 +88,9 @@ class ClusterOperations(Protocol):
 
     @property
     def mirrors(self) -> ClusterMirrors: ...
+
+    @property
+    def remote(self) -> RemoteStorage: ...
 
     @property
     def upgrade(self) -> ClusterUpgrade: ...

@@ -80,6 +80,7 @@ class Partition:
         "_rolling",
         "_shares_went_last",
         "_waiters",
+        "compactions",
         "group_id",
         "index",
         "shares",
@@ -112,6 +113,7 @@ class Partition:
         self._applied_from = 0  # high watermark when the count of _applied_bytes began
         self._max_timestamp = -1
         self._max_timestamp_offset = -1
+        self.compactions = 0
         self.shares = ShareLog()
         self._shares_went_last = False
         self.survey = TimestampSurvey(self._marks, self._end_survey)
@@ -463,6 +465,7 @@ class Partition:
     def on_compacted(self, settled: Collection[int]) -> None:
         """Call this just before the log's entries are replaced by compacted ones. `settled`: see `Compaction`."""
         self._producers.transactions.aborted.forget(settled)
+        self.compactions += 1
         self._captured = None
         self._reader.forget()
 

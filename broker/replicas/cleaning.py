@@ -134,6 +134,8 @@ class Cleaning:
         """The part of the log to compact now, None if there is none."""
         if partition is None or not partition.config.compacted or partition.observed or partition.group_id in self._retry_ms:
             return None
+        if partition.tier.end_offset > partition.log_start_offset:
+            return None  # without their tombstones, the keys in the bucket would come back
         log = partition.group.log
         if log.quarantined or log.active_segment().first_index > partition.group.applied_index + 1:
             return None  # damaged, or still reading committed entries: their files must stay

@@ -71,6 +71,7 @@ class Retention:
         "_wall_time_ms",
         "_warned",
         "deleted",
+        "found_tiered",
         "queues",
         "topics",
     )
@@ -89,6 +90,7 @@ class Retention:
         self._counting: dict[str, TopicLogs] = {}
         self.topics: Mapping[str, TopicLogs] = {}
         self.deleted: dict[str, Deleted] = {}
+        self.found_tiered = False
         self.queues: Queues | None = None
 
     def check_soon(self, group_id: GroupId) -> None:
@@ -154,7 +156,9 @@ class Retention:
         found: Deletion | None = None
         if partition.observer is not None:
             self._renew(partition, partition.observer, superseded(segments, start, end) if partition.observer.may_trim() else None)
-        elif config.deletes and partition.local_start_offset == start:  # otherwise `broker.tiering` deletes the oldest records
+        elif partition.local_start_offset > start:
+            self.found_tiered = True  # `broker.tiering` deletes the oldest records
+        elif config.deletes:
             self._maybe_warn(partition)
             segments, grace = partition.shares.record_bytes(segments), Grace(self._check_interval_ms, partition.appended_ms)
             found = expired(segments, start, end, config, self._wall_time_ms(), grace)

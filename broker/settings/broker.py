@@ -170,8 +170,8 @@ _LOG = (
     _dynamic(
         "log.message.timestamp.after.max.ms", _T.LONG, "3600000", "Default of message.timestamp.after.max.ms of topics.", _NOT_NEGATIVE, acts=True
     ),
-    _dynamic("log.local.retention.bytes", _T.LONG, "-2", "Default of local.retention.bytes of topics.", Range(-2), unneeded=True),
-    _dynamic("log.local.retention.ms", _T.LONG, "-2", "Default of local.retention.ms of topics.", Range(-2), unneeded=True),
+    _dynamic("log.local.retention.bytes", _T.LONG, "-2", "Default of local.retention.bytes of topics.", Range(-2), acts=True),
+    _dynamic("log.local.retention.ms", _T.LONG, "-2", "Default of local.retention.ms of topics.", Range(-2), acts=True),
     _static("log.cleaner.enable", _T.BOOLEAN, "true", "Compact topics with cleanup.policy=compact.", acts=True),
     _dynamic("log.cleaner.threads", _T.INT, "1", "Threads for compaction.", _NOT_NEGATIVE),
     _dynamic("log.cleaner.backoff.ms", _T.LONG, "15000", "Pause between checks for topics to compact.", _NOT_NEGATIVE, acts=True),

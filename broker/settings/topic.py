@@ -18,9 +18,8 @@ NEVER_UNCLEAN = Ceiling(
     "has no effect: a leader that lacks acknowledged records is never elected. "
     "If a majority is lost for good, continue with chronik-server admin force-membership",
 )
-_NO_TIERS = Ceiling(False, "has no effect: records stay on the disks of the nodes for their whole retention")
 _FSYNCED = "Not needed: every acknowledged record is fsynced."
-_WITH_TIERS = "Not needed without tiered storage, as in Kafka."
+_NO_LAG = "Has no effect: a segment is uploaded as soon as it is sealed."
 
 COMPRESSION_TYPES = ("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")
 TIMESTAMP_TYPES = ("CreateTime", "LogAppendTime")
@@ -156,19 +155,19 @@ _DEFINITIONS = (
         "local.retention.bytes",
         _T.LONG,
         "-2",
-        _WITH_TIERS,
+        "Bytes of a tiered partition that stay on the disks; negative: all.",
         Range(-2),
         ("log.local.retention.bytes",),
-        unneeded=True,
+        acts=True,
     ),
     _topic(
         "local.retention.ms",
         _T.LONG,
         "-2",
-        _WITH_TIERS,
+        "Time for which uploaded records stay on the disks; negative: as long as they exist.",
         Range(-2),
         ("log.local.retention.ms",),
-        unneeded=True,
+        acts=True,
     ),
     _topic(
         "max.compaction.lag.ms",
@@ -261,11 +260,11 @@ _DEFINITIONS = (
         ("log.preallocate",),
         unneeded=True,
     ),
-    _topic("remote.copy.lag.bytes", _T.LONG, "-1", _WITH_TIERS, Range(-1), unneeded=True),
-    _topic("remote.copy.lag.ms", _T.LONG, "0", _WITH_TIERS, Range(-1), unneeded=True),
-    _topic("remote.log.copy.disable", _T.BOOLEAN, "false", _WITH_TIERS, unneeded=True),
-    _topic("remote.log.delete.on.disable", _T.BOOLEAN, "false", _WITH_TIERS, unneeded=True),
-    _topic("remote.storage.enable", _T.BOOLEAN, "false", "Tiered storage. True has no effect: all records stay on the nodes.", ceiling=_NO_TIERS),
+    _topic("remote.copy.lag.bytes", _T.LONG, "-1", _NO_LAG, Range(-1), unneeded=True),
+    _topic("remote.copy.lag.ms", _T.LONG, "0", _NO_LAG, Range(-1), unneeded=True),
+    _topic("remote.log.copy.disable", _T.BOOLEAN, "false", "Pauses uploads and local retention.", acts=True),
+    _topic("remote.log.delete.on.disable", _T.BOOLEAN, "false", "Deletes the records that are only in the bucket once tiering is off.", acts=True),
+    _topic("remote.storage.enable", _T.BOOLEAN, "false", "Uploads sealed segments, if the nodes have a remote.url and the topic is not compacted.", acts=True),
     _topic(
         "retention.bytes",
         _T.LONG,

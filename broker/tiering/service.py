@@ -61,11 +61,25 @@ class TierContext:
     keep_ms: int
 
 
-def rolling_in_time(config: TopicConfig) -> TopicConfig:
-    """Only sealed segments are uploaded, so a segment must not outlast local.retention.ms."""
-    if not config.tiered or config.local_retention_ms < 0:
+
+
+class TierSettings:
+    """Fits the settings of topics to whether there is a bucket."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._warned = False
+
+    def fit(self, config: TopicConfig) -> TopicConfig:
+        """Only sealed segments are uploaded, so a segment must not outlast local.retention.ms."""
+        if config.tiered and (not self._url or config.compacted):
+            if not self._warned:
+                why = "on compacted topics" if self._url else "without remote.url"
+                log.warning("setting remote.storage.enable=true has no effect %s: records stay on the disks for their whole retention", why)
+            self._warned = True
+        elif config.tiered and config.local_retention_ms >= 0:
+            return replace(config, segment_ms=min(config.segment_ms, max(config.local_retention_ms, ROLL_MS_MIN)))
         return config
-    return replace(config, segment_ms=min(config.segment_ms, max(config.local_retention_ms, ROLL_MS_MIN)))
 
 
 class Tiering:
@@ -80,6 +94,7 @@ class Tiering:
         self._round: list[GroupId] = []
         self._queue: deque[TierLeader] = deque()
         self._busy: set[GroupId] = set()
+        self._disk_check_ms = 0
         self._workers = 0
         self._claimed = False
         self._readers = {context.node_id}  # brokers that have read one of our objects
@@ -102,15 +117,15 @@ class Tiering:
         return "" if is_finalized(self.context.image(), RELEASE_0_3) else "uploads begin after kraft-ctl upgrade finalize"
 
     def run(self, now_ms: int) -> None:
-        """Called about twice a second, if there is a bucket."""
+        """Called about twice a second, if there is or was a bucket."""
         context = self.context
         if not self._round:
             self._round = list(dict.fromkeys((*context.partitions, *self._leaders)))
             self._maybe_sweep_topics(now_ms)
         for _ in range(min(VISITS_PER_RUN, len(self._round))):
             self._visit(self._round.pop(), now_ms)
-        if self._queue:
-            self._short = self.short_of_disk()
+        if self._queue and now_ms >= self._disk_check_ms:
+            self._short, self._disk_check_ms = self.short_of_disk(), now_ms + RETRY_MS
         for _ in range(min(len(self._queue), WORKERS - self._workers)):
             self._workers += 1
             context.tasks.spawn(self._work())
@@ -243,12 +258,12 @@ class Tiering:
         partition, now_ms = leader.partition, self.context.clock.now_ms()
         if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
             leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + self.context.keep_ms, partition.log_start_offset
-        if leader.next_sweep is not None and now_ms >= leader.next_sweep[0]:
+        if self.store.url and leader.next_sweep is not None and now_ms >= leader.next_sweep[0]:
             await leader.sweep(leader.next_sweep[1])
             leader.next_sweep = None
 
     def _maybe_sweep_topics(self, now_ms: int) -> None:
-        if self._sweeping:
+        if self._sweeping or not self.store.url:
             return
         if not self.context.controls():
             self._topic_sweep_ms = 0

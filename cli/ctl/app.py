@@ -32,6 +32,7 @@ from cli.ctl import (
     tokens,
     top,
     topic,
+    remote,
     upgrade,
     user,
 )
@@ -59,6 +60,7 @@ app.add_typer(quota.app, name="quota")
 app.add_typer(schema.app, name="schema")
 app.add_typer(mirror.app, name="mirror")
 app.add_typer(upgrade.app, name="upgrade")
+app.add_typer(remote.app, name="remote")
 
 
 data.add_to(app)

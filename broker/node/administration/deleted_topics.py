@@ -94,9 +94,12 @@ class DeletedTopics:
             self._busy = True
             self._base.tasks.spawn(self._empty(ended))
 
+    def short_of_disk(self) -> set[int]:
+        return {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT}
+
     def _on_short_disk(self, trash: Mapping[bytes, TrashedTopic]) -> TopicImage | None:
         """The oldest deleted topic with data on a disk that is nearly full."""
-        short = {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT}
+        short = self.short_of_disk()
         found = (one.topic for one in trash.values() if any(not short.isdisjoint(partition.replicas) for partition in one.topic.partitions))
         return next(found, None) if short else None
 

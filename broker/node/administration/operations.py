@@ -16,6 +16,7 @@ from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
 from broker.node.administration.transfers import Transfers
+from broker.node.administration.remote import RemoteRequests
 from broker.node.administration.upgrade import Upgrade
 from broker.node.administration.users import Users
 from broker.node.health.health import Health
@@ -47,6 +48,7 @@ class Operations:
         self._progress = progress
         self._health = health
         self.upgrade = Upgrade(base, health, self._check_current)
+        self.remote = RemoteRequests(base, progress, self._check_current)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)
         self.deleted_topics = DeletedTopics(base, health)

@@ -23,6 +23,7 @@ from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Scrubbing
+from broker.tiering.inspection import tier_families
 from raft.core.core import Role
 from raft.group import RaftGroup
 from wal.entry import META_TOPIC
@@ -99,6 +100,8 @@ def _node(base: NodeBase, progress: Progress, health: Health) -> Iterator[Family
     yield gauge("chronik_disk_free_bytes", "Free space in the data directory.", health.disk.free_bytes)
     yield gauge("chronik_quarantined_replicas", "Replicas with damaged files.", sum(bool(log.quarantined) for log in store.groups.values()))
     if progress.member is not None:
+        if base.config.remote.url:
+            yield from tier_families(progress.member.tiering)
         groups = progress.member.driver.groups.values()
         led = sum(group.core.role == Role.LEADER for group in groups)
         help_text = "Raft groups of this node by role, metadata included."

@@ -57,6 +57,9 @@ from broker.settings.broker import KEEP_DELETED
 from broker.shares.calls import Peers
 from broker.shares.context import ShareContext
 from broker.shares.service import ShareService
+from broker.tiering.reads import Reads
+from broker.tiering.service import TierContext, Tiering, TierSettings
+from broker.tiering.store import Store
 from raft.core.core import CoreLimits, Role
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
@@ -91,6 +94,7 @@ class Member:
         self.transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
         self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
         large_batches = LargeBatches(base.controller, base.image, base.tasks)
+        objects, tier_settings = Store(config.remote, base.memory), TierSettings(config.remote.url)
         context = PartitionContext(
             clock=clock,
             wall_time_ms=base.wall_time_ms,
@@ -106,6 +110,7 @@ class Member:
             large_batch_error=lambda size_bytes: large_batches.ask() or space_error(store, base.troubles, size_bytes),
             check_retention=self.retention.check_soon,
             journal_full=lambda: store.disk_full and store.memory_is_short(),
+            remote=Reads(objects, clock, base.tasks, base.troubles),
         )
         snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression, config.storage.snapshots_kept)
         files = SnapshotFiles(base.files, snapshots)
@@ -115,7 +120,7 @@ class Member:
             parsed = TopicConfig.parse(configs, base.settings, config.storage.segment_size_bytes)
             if parsed.max_message_bytes > ORDINARY_MESSAGE_BYTES:
                 large_batches.ask()  # now, so that the first batch needs no retry
-            return parsed
+            return tier_settings.fit(parsed)
 
         self.replicas = Replicas(self.driver, store, base.leaders, context, topic_config, identity.generation, self.starts)
 
@@ -148,6 +153,7 @@ class Member:
         self.retention.queues = self.shares.keeper
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
+        self.tiering = Tiering(self._tier_context(base), objects)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
         self._housekeeping = self._periodic_work()
@@ -158,7 +164,7 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier]
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
     def _serve_calls(self, links: Links) -> None:
@@ -196,6 +202,28 @@ class Member:
             set_shares=self.shares.administration.set_offsets,
             new_id=base.random_id,
         )
+
+    def _tier_context(self, base: NodeBase) -> TierContext:
+        return TierContext(
+            node_id=base.node_id,
+            clock=base.clock,
+            wall_time_ms=base.wall_time_ms,
+            image=base.image,
+            partitions=self.replicas.by_id,
+            links=base.links,
+            tasks=base.tasks,
+            troubles=base.troubles,
+            queues=self.shares.keeper,
+            alive=lambda: alive_nodes(self.driver),
+            controls=lambda: self.meta_group.serving and self.meta_group.lease_valid(),
+            new_id=base.random_id,
+            check_interval_ms=int_setting(base.settings, "log.retention.check.interval.ms"),
+            keep_ms=0,
+        )
+
+    def _tier(self, now_ms: int) -> None:
+        if self.tiering.store.url or self.retention.found_tiered:
+            self.tiering.run(now_ms)
 
     def _shares(self, base: NodeBase, partitions: PartitionContext) -> ShareService:
         context = ShareContext(partitions, base.image, base.settings, base.memory, base.troubles)

@@ -63,7 +63,7 @@ def test_every_topic_setting_of_kafka_is_accepted_and_described(name):
 
 
 def test_values_beyond_what_is_implemented_act_safely():
-    given = {"max.message.bytes": "104857600", "retention.bytes": "-5", "remote.storage.enable": "true", "local.retention.ms": "1"}
+    given = {"max.message.bytes": "104857600", "retention.bytes": "-5"}
     assert TopicConfig.parse(validate_topic_configs(given)) == TopicConfig(max_message_bytes=64 << 20)
 
 

@@ -1,0 +1,30 @@
+"""Routes for tiered storage (docs/guides/tiered-storage.md)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from fastapi import APIRouter, Query, Response
+
+from admin_api.answers import answer
+from admin_api.changes import ERRORS
+from admin_api.rules import READ, needs
+from admin_api.view import ClusterOperations
+
+
+def remote_routes(operations: ClusterOperations) -> APIRouter:
+    routes = APIRouter(prefix="/admin/remote", tags=["cluster"], responses=ERRORS)
+
+    @routes.get("")
+    @needs(READ)
+    async def remote_status() -> Response:
+        """The offsets and sizes of both tiers, for each tiered partition."""
+        return answer(await operations.remote.status())
+
+    @routes.get("/verify")
+    @needs(READ)
+    async def verify_remote(topic: str, partition: int = 0, offset: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
+        """Download and check a few blocks of a partition. Continue at `next_offset`."""
+        return answer(await operations.remote.verify(topic, partition, offset))
+
+    return routes

@@ -1,0 +1,65 @@
+"""Shows and verifies the tiers of all partitions, over the admin API. Their leaders do the work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from broker.node.parts.base import NodeBase
+from broker.node.parts.progress import Progress
+from broker.node.parts.refused import Refused
+from broker.tiering.inspection import rows, verify
+from wal.entry import GroupId
+
+METHOD = "tier.inspect"
+
+
+class RemoteRequests:
+    """Implements `admin_api.view.RemoteStorage`."""
+
+    def __init__(self, base: NodeBase, progress: Progress, check_current: Callable[[], None]) -> None:
+        self._base, self._progress, self._check_current = base, progress, check_current
+        base.links.serve(METHOD, self._serve)
+
+    async def _serve(self, _sender: int, payload: bytes) -> bytes:
+        """Verify a part of a partition, or else return the rows and the ids of all partitions that this node leads."""
+        group, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
+        member, found = self._progress.member, None
+        if member is not None and not group:
+            found = {"rows": list(rows(member.tiering)), "led": [key for key, one in member.replicas.by_id.items() if one.leadership()[1]]}
+        elif member is not None and (partition := member.replicas.by_id.get(GroupId(group))) is not None and partition.leadership()[1]:
+            found = await verify(member.tiering.store, partition, offset)
+        return msgspec.msgpack.encode(found)
+
+    async def _ask(self, broker: int, group: bytes = b"", offset: int = 0) -> Any:
+        base, payload = self._base, msgspec.msgpack.encode((group, offset))
+        try:
+            asking = self._serve(broker, payload) if broker == base.node_id else base.links.call(broker, METHOD, payload, 60_000 if group else 3_000)
+            return msgspec.msgpack.decode(await asking)
+        except OSError:
+            return None
+
+    async def status(self) -> Mapping[str, Any]:
+        """`unknown` lists the partitions whose leaders have not answered. Any of them may have records in the bucket."""
+        self._check_current()
+        image = self._base.image()
+        answers = [one for one in await asyncio.gather(*map(self._ask, image.brokers)) if one]
+        led = {group for one in answers for group in one["led"]}
+        return {
+            "url": self._base.config.remote.url,
+            "partitions": sorted((row for one in answers for row in one["rows"]), key=lambda row: (row["topic"], row["partition"])),
+            "unknown": [f"{topic.name}-{one.partition}" for topic in image.topics.values() for one in topic.partitions if one.group_id not in led],
+        }
+
+    async def verify(self, topic: str, partition: int, offset: int) -> Mapping[str, Any]:
+        self._check_current()
+        found = self._base.image().partition(topic, partition)
+        if found is None:
+            raise Refused("not_found", f"partition {topic}-{partition} does not exist", "see kraft-ctl remote status")
+        answer: Mapping[str, Any] | None = await self._ask(self._base.leaders.leader_of(found.group_id)[0], found.group_id, offset)
+        if answer is None:
+            raise Refused("no_leader", f"the leader of {topic}-{partition} has not answered", "try again")
+        return answer

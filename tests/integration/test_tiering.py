@@ -1,0 +1,107 @@
+"""Real clients read a tiered topic across kill -9, an outage of the bucket, a move, a full disk and damaged objects."""
+
+import json
+import signal
+import time
+from contextlib import closing
+
+import psutil
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient, OffsetSpec
+
+from broker.remote.bucket import open_bucket
+from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of, reassign
+from tests.integration.test_bucket import minio  # noqa: F401
+from tests.integration.test_mirror import ctl
+from tests.processes import ProcessCluster, wait_until
+
+SMALL = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "1"}
+TIERED = {"remote.storage.enable": "true", "segment.bytes": "1048576", "file.delete.delay.ms": "0"}
+VALUES = [b"%10000d" % number for number in range(1200)]
+
+
+def wait_tier(cluster, field, least):
+    def reached():
+        rows = json.loads(cluster.nodes[1].get("/admin/remote")[1]).get("partitions")
+        return rows and rows[0][field] >= least
+
+    wait_until(f"{field} {least}", reached, 40)
+
+
+@pytest.mark.timeout(240)
+def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
+    remote = request.getfixturevalue("minio")
+    (server,) = [one for one in psutil.Process().children() if one.name() == "minio" and remote.endpoint.removeprefix("http://") in one.cmdline()]
+    keys = {f"CHRONIK_REMOTE_{name.upper()}": getattr(remote, name) for name in ("url", "endpoint", "region", "access_key", "secret_key")}
+    with ProcessCluster(tmp_path, environment={**SMALL, **keys, "AWS_EC2_METADATA_DISABLED": "true"}) as cluster:
+        make_topic(cluster, "clicks", replicas=2, settings={**TIERED, "local.retention.bytes": "1"})
+        writer = producer_of(cluster, **{"transactional.id": "writer"})
+        writer.init_transactions(60)
+        for values, end in (([bytes(10_000)] * 250, writer.abort_transaction), (VALUES[:300], writer.commit_transaction)):
+            writer.begin_transaction()
+            produce(writer, "clicks", values)
+            end(60)
+        wait_tier(cluster, "local_start_offset", 300)
+
+        server.send_signal(signal.SIGSTOP)
+        moment, producer = int(time.time() * 1000), producer_of(cluster)
+        offsets = produce(producer, "clicks", VALUES[300:800])
+        wait_tier(cluster, "pending_bytes", 2 << 20)
+        leader = cluster.nodes[cluster.wait_leader("clicks")]
+        leader.kill()
+        leader.start()
+        cluster.wait_ready()
+        produce(producer, "clicks", VALUES[800:])
+        server.send_signal(signal.SIGCONT)
+        wait_tier(cluster, "local_start_offset", 1200)
+
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        (new,) = {1, 2, 3} - set(admin.list_topics("clicks", 30).topics["clicks"].partitions[0].replicas)
+        reassign(cluster, "clicks", {0: [new]})
+        cluster.wait_leader("clicks", node=new)
+        assert disk_bytes(cluster.nodes[new], "clicks") < 5 << 20
+        assert consume(cluster, "clicks", 1200, seconds=30) == VALUES
+        with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "seeker"})) as consumer:
+            assert consumer.offsets_for_times([TopicPartition("clicks", 0, moment)], 30)[0].offset == offsets[0]
+        assert "problems: 0" in ctl(cluster, "remote verify clicks")
+        assert 'chronik_remote_bytes{topic="clicks"}' in cluster.nodes[new].get("/metrics")[1]
+
+        admin.delete_topics(["clicks"])["clicks"].result(30)
+        wait_until("the objects to be deleted", lambda: not open_bucket(remote).list("topics"))
+        assert cluster.surprises() == []
+
+
+def test_a_full_disk_gives_up_uploaded_records_and_damage_is_named(tmp_path):
+    with ProcessCluster(tmp_path, 1, {**SMALL, "CHRONIK_REMOTE_URL": f"file://{tmp_path}/bucket"}, faulty_disks=True) as cluster:
+        node, producer = cluster.nodes[1], producer_of(cluster)
+        make_topic(cluster, "clicks", replicas=1, settings=TIERED)
+        producer.produce("clicks", VALUES[0], timestamp=int(time.time() * 1000) + 600_000)
+        produce(producer, "clicks", VALUES[1:600])
+        wait_tier(cluster, "uploaded_offset", 400)
+        assert json.loads(ctl(cluster, "remote status clicks --format json"))["partitions"][0]["local_start_offset"] == 0
+        node.faults(free_bytes=1 << 20)
+        wait_tier(cluster, "local_start_offset", 400)
+        wait_until("files to be deleted", lambda: disk_bytes(node, "clicks") < 4 << 20, 30)
+        node.faults(free_bytes=None)
+
+        first = min((tmp_path / "bucket").glob("topics/*/*/0/*"))
+        whole = first.read_bytes()
+        first.write_bytes(whole[:500] + b"!" + whole[501:])
+        assert f"{first.name} is damaged" in ctl(cluster, "remote verify", code=1)
+        first.unlink()
+        assert first.name in ctl(cluster, "remote verify", code=1)
+
+        def reported():
+            assert consume(cluster, "clicks", 1, seconds=1) == []
+            return first.name in node.get("/health")[1]
+
+        wait_until("health to name the object", reported)
+        first.write_bytes(whole)
+        assert consume(cluster, "clicks", 600) == VALUES[:600]
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        (newest,) = admin.list_offsets({TopicPartition("clicks", 0): OffsetSpec.max_timestamp()}).values()
+        assert newest.result(30).offset == 0
+        (deleted,) = admin.delete_records([TopicPartition("clicks", 0, 600)]).values()
+        deleted.result(30)
+        wait_until("the objects to be deleted", lambda: not list(first.parent.iterdir()))
