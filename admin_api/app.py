@@ -27,10 +27,10 @@ from admin_api.local_token import LocalToken
 from admin_api.logins import login_routes
 from admin_api.metrics import CONTENT_TYPE, MetricsText
 from admin_api.mirrors import mirror_routes
+from admin_api.remote import remote_routes
 from admin_api.rules import OPEN, PROBE, READ, needs
 from admin_api.tasks import task_routes
 from admin_api.topics import topic_routes
-from admin_api.remote import remote_routes
 from admin_api.upgrade import upgrade_routes
 from admin_api.users import user_routes
 from admin_api.view import ClusterDiagnostics, ClusterOperations, ClusterTasks, ClusterView

@@ -10,8 +10,8 @@ from broker.metadata.builder import RESOURCE_BROKER
 from broker.metadata.records import ConfigChanged, CredentialChanged, MirrorChanged, Record, decode_records
 from broker.partition.copy_state import CopyState
 from broker.partition.shares import ShareCommand
-from broker.partition.tier_state import TierState
 from broker.partition.state import LogStart, decode_command
+from broker.partition.tier_state import TierState
 from broker.records.reader import RecordError, read_batches
 from broker.settings import BROKER_SETTINGS, unknown_setting
 from raft.core.membership import MembershipFormatError, decode

@@ -90,7 +90,6 @@ class Appender:
         "_log_start_proposed",
         "_log_start_waiting",
         "_log_start_wanted",
-        "tier_command",
         "_marks",
         "_pending",
         "_pending_records",
@@ -109,6 +108,7 @@ class Appender:
         "leading",
         "pending_bytes",
         "received_expired",
+        "tier_command",
     )
 
     group: Group

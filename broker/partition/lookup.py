@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from broker.errors import ErrorCode
 from broker.partition.context import Watermarks
-from broker.partition.tier_state import RemoteReads
 from broker.partition.reading import slice_chunks
+from broker.partition.tier_state import RemoteReads
 from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES
 from broker.records.contents import timed_batches
 from broker.records.reader import RecordError, read_batch

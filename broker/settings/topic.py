@@ -264,7 +264,13 @@ _DEFINITIONS = (
     _topic("remote.copy.lag.ms", _T.LONG, "0", _NO_LAG, Range(-1), unneeded=True),
     _topic("remote.log.copy.disable", _T.BOOLEAN, "false", "Pauses uploads and local retention.", acts=True),
     _topic("remote.log.delete.on.disable", _T.BOOLEAN, "false", "Deletes the records that are only in the bucket once tiering is off.", acts=True),
-    _topic("remote.storage.enable", _T.BOOLEAN, "false", "Uploads sealed segments, if the nodes have a remote.url and the topic is not compacted.", acts=True),
+    _topic(
+        "remote.storage.enable",
+        _T.BOOLEAN,
+        "false",
+        "Uploads sealed segments, if the nodes have a remote.url and the topic is not compacted.",
+        acts=True,
+    ),
     _topic(
         "retention.bytes",
         _T.LONG,

@@ -61,8 +61,6 @@ class TierContext:
     keep_ms: int
 
 
-
-
 class TierSettings:
     """Fits the settings of topics to whether there is a bucket."""
 
@@ -181,7 +179,7 @@ class Tiering:
         for part in (self._release, self._upload, self._expire, self._sweep):
             try:
                 await part(leader)
-            except BucketError as error:
+            except (BucketError, Interrupted) as error:
                 failure = failure or error
         if failure is not None:
             raise failure

@@ -27,12 +27,12 @@ from cli.ctl import (
     node,
     quota,
     recovery,
+    remote,
     schema,
     task,
     tokens,
     top,
     topic,
-    remote,
     upgrade,
     user,
 )

@@ -50,6 +50,13 @@ groups:
         annotations:
           summary: "Clients cannot use some partitions; `kraft-ctl partitions --problems` lists them"
           runbook: docs/operations/no-leader.md
+      - alert: ChronikBucketFailing
+        expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tiered records cannot be uploaded or read; see `kraft-ctl remote status`"
+          runbook: docs/guides/tiered-storage.md
       - alert: ChronikFrequentElections
         expr: max(changes(chronik_raft_term[15m])) > 3
         labels: {severity: warning}

@@ -22,10 +22,9 @@ from tests.simulation.workload import decode_values
 
 class SimBucket:
     def __init__(self, random):
-        self.random, self.objects, self.failure_rate, self.requests = random, {}, 0.1, 0
+        self.random, self.objects, self.failure_rate, self.requests = random, {}, 0.1, []
 
     def _maybe_fail(self):
-        self.requests += 1
         if self.random.random() < self.failure_rate:
             raise BucketError("timeout")
 
@@ -57,6 +56,7 @@ class SimBucket:
             self._maybe_fail()
 
     async def on_thread(self, work):
+        self.requests.append(work)
         slow = self.random.random() < self.failure_rate / 2
         await asyncio.sleep(self.random.uniform(0, 3 if slow else 0.002))
         found = work()
@@ -142,9 +142,9 @@ class Tiers(Mistakes):
                 found = self.cluster._read_at(producer, offset)
                 offset, size = offset + len(list(decode_values(found.chunks))), size + found.size
             assert 8_000 <= size < 11_000
-        requests = self.bucket.requests
+        self.bucket.requests.clear()
         self.scheduler.run_until(self.scheduler.now_us + 5 * SECOND_US)
-        assert self.bucket.requests == requests
+        assert not self.bucket.requests, repr(self.bucket.requests)
         self._set({"retention.ms": "1"})
         self._wait("an empty bucket", lambda: list(self.bucket.objects) == ["owner"])
 

@@ -95,7 +95,7 @@ class DeletedTopics:
             self._base.tasks.spawn(self._empty(ended))
 
     def short_of_disk(self) -> set[int]:
-        return {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT}
+        return {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT and problem.node_id is not None}
 
     def _on_short_disk(self, trash: Mapping[bytes, TrashedTopic]) -> TopicImage | None:
         """The oldest deleted topic with data on a disk that is nearly full."""

@@ -15,8 +15,8 @@ from broker.metadata.operations.controller import sleep
 from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
-from broker.node.administration.transfers import Transfers
 from broker.node.administration.remote import RemoteRequests
+from broker.node.administration.transfers import Transfers
 from broker.node.administration.upgrade import Upgrade
 from broker.node.administration.users import Users
 from broker.node.health.health import Health
