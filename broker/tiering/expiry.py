@@ -11,6 +11,8 @@ from broker.partition.tier_state import Span, TierState
 from broker.tiering.objects import parse_name
 from broker.tiering.store import Store
 
+NEVER_MS = 1 << 62
+
 
 def uploadable(partition: Partition) -> int:
     """The end of the last sealed segment in which all transactions have ended."""
@@ -39,8 +41,8 @@ async def live_bytes(store: Store, spans: Sequence[Span], start: int) -> int:
     return size
 
 
-async def expired_offset(store: Store, partition: Partition, now_ms: int) -> int:
-    """The log start that retention.ms and retention.bytes demand. Records in both tiers count once, and failed uploads never."""
+async def expired_offset(store: Store, partition: Partition, now_ms: int) -> tuple[int, int]:
+    """The log start that retention demands, and when more expires by age. Records in both tiers count once, and failed uploads never."""
     config, tier, offset = partition.config, partition.tier, partition.log_start_offset
     surplus = -1
     if config.retention_bytes >= 0:
@@ -58,8 +60,8 @@ async def expired_offset(store: Store, partition: Partition, now_ms: int) -> int
         elif span.level:
             stack += reversed(await store.children(span))
         else:
-            break
-    return offset
+            return offset, span.newest_ms + config.retention_ms if config.retention_ms >= 0 else NEVER_MS
+    return offset, NEVER_MS
 
 
 async def garbage(store: Store, names: Sequence[str], tier: TierState, log_start_offset: int, deleted_offset: int) -> list[str]:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from broker.partition.partition import Partition
 from broker.partition.tier_state import TierState
-from broker.tiering.expiry import garbage
+from broker.tiering.expiry import expired_offset, garbage
 from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records
 from broker.tiering.store import Store
 from wal.entry import Entry
@@ -36,6 +36,7 @@ class TierLeader:
         self.may_have_orphans = True
         self.retry_ms = 0
         self.next_expiry_ms = 0
+        self._expiry: tuple[object, int, int] = None, 0, 0
         self.next_sweep: tuple[int, int] | None = None  # the time, and the log start when it was planned
 
     @property
@@ -104,6 +105,15 @@ class TierLeader:
             epochs = [one for one in partition.epochs() if one[1] <= offset]
             deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
             await self._commit(partition.tier, local_start_offset=offset, epochs=tuple(epochs[deleted:]))
+
+    async def expired_offset(self, now_ms: int) -> int:
+        """The result is remembered, so that an idle partition causes no requests after its indexes have left the cache."""
+        partition = self.partition
+        inputs = partition.config, partition.log_start_offset, partition.tier.end_offset, partition.high_watermark
+        if inputs != self._expiry[0] or now_ms > self._expiry[2]:
+            offset, until_ms = await expired_offset(self._store, partition, now_ms)
+            self._expiry = inputs, offset, until_ms
+        return self._expiry[1]
 
     async def sweep(self, offset: int) -> None:
         """Delete the objects below `offset`, which is not above the log start, and orphans."""

@@ -75,8 +75,11 @@ class Reads:
         return min(AHEAD_BLOCKS * BLOCK_BYTES, self._store.cache_bytes // 2 // len(active))
 
     async def _read_ahead(self, spans: Sequence[Span], offset: int, left_bytes: int) -> None:
+        def wanted(span: Span) -> bool:
+            return span.end_offset > offset and left_bytes > 0
+
         with suppress(BucketError):
-            async for span in self._store.blocks(spans, lambda one: one.end_offset > offset and left_bytes > 0):
+            async for span in self._store.blocks(spans, wanted):
                 left_bytes -= max(span.length, BLOCK_BYTES)
                 if left_bytes >= 0:
                     self._store.maybe_read_ahead(span)

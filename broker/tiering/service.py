@@ -21,7 +21,7 @@ from broker.partition.tier_state import Span
 from broker.remote.bucket import Bucket, BucketError
 from broker.remote.owner import claim
 from broker.replicas.retention import Queues
-from broker.tiering.expiry import expired_offset, releasable, uploadable
+from broker.tiering.expiry import releasable, uploadable
 from broker.tiering.leader import Interrupted, TierLeader
 from broker.tiering.store import Store
 from raft.api import Clock
@@ -245,7 +245,7 @@ class Tiering:
         if config.tiered or not config.delete_on_disable:
             if not config.deletes or now_ms < leader.next_expiry_ms:
                 return
-            offset = await expired_offset(self.store, partition, context.wall_time_ms())
+            offset = await leader.expired_offset(context.wall_time_ms())
         if offset <= partition.log_start_offset:
             leader.next_expiry_ms = now_ms + context.check_interval_ms
         elif partition.config is config and (offset := context.queues.allowed(partition, offset)) > partition.log_start_offset:

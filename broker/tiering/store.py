@@ -64,7 +64,7 @@ class Store:
             if result.set_running_or_notify_cancel():
                 try:
                     result.set_result(work())
-                except Exception as error:
+                except Exception as error:  # noqa: BLE001 - the caller gets it
                     result.set_exception(error)
 
         Thread(target=run, name="remote", daemon=True).start()

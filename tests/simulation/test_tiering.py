@@ -112,6 +112,9 @@ class Tiers(Mistakes):
             self._ask(SetConfigs(2, name, tuple(ConfigChange(*one) for one in settings.items())), done)
             self._wait("the settings", done)
 
+    def _terms(self):
+        return [one.leader_epoch for process in self._serving() for one in process.partitions.values()]
+
     def _until(self, condition):
         self._wait("the tiers", lambda: all(condition(one) for process in self._serving() for one in process.partitions.values()))
 
@@ -142,13 +145,15 @@ class Tiers(Mistakes):
                 found = self.cluster._read_at(producer, offset)
                 offset, size = offset + len(list(decode_values(found.chunks))), size + found.size
             assert 8_000 <= size < 11_000
+        terms = self._terms()
         self.bucket.requests.clear()
         self.scheduler.run_until(self.scheduler.now_us + 5 * SECOND_US)
-        assert not self.bucket.requests, repr(self.bucket.requests)
+        assert not self.bucket.requests, f"terms before and after: {terms}, {self._terms()}"
         self._set({"retention.ms": "1"})
         self._wait("an empty bucket", lambda: list(self.bucket.objects) == ["owner"])
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_every_record_is_read_from_the_bucket(seed, monkeypatch):

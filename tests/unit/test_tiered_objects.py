@@ -1,0 +1,72 @@
+"""Tiered objects against a plain list of records."""
+
+import random
+
+import pytest
+
+from broker.config import RemoteConfig
+from broker.memory import MemoryBudget
+from broker.partition.tier_state import TierState
+from broker.partition.transactions import AbortedIndex
+from broker.remote.bucket import BucketError
+from broker.tiering import objects
+from broker.tiering.expiry import garbage
+from broker.tiering.store import Store
+from tests.simulation.whole.clients import Record, build_batch
+from tests.simulation.workload import decode_values
+from wal.entry import Entry, EntryKind, range_entry
+
+
+def random_log(rng):
+    """Five offsets per entry, with the gaps that compaction leaves."""
+    entries, records = [], []
+    for index in range(20):
+        kept = [(5 * index + at, bytes(rng.choice((1, 100, 900)))) for at in range(5) if rng.random() < 0.5 and index % 7]
+        chunks = [offset.to_bytes(8) + bytes(build_batch([Record(0, 1000 + offset, None, value)]))[8:] for offset, value in kept]
+        data = Entry(1, index, EntryKind.DATA, chunks, sum(map(len, chunks)), 0, 5 * index, 5)
+        entries.append(data if kept else range_entry(1, index, index, 5 * index, 5 * index + 5))
+        records += kept
+    return entries, records
+
+
+def pack(entries, start, end, aborted=None, attempt=0):
+    name = objects.object_name("t", start, end, 1, attempt.to_bytes(16))
+    return objects.pack_records(entries, start, end, aborted or AbortedIndex(), "", name, 1)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_blocks_hold_each_record_once_with_its_aborted_transactions(seed, monkeypatch):
+    monkeypatch.setattr(objects, "BLOCK_BYTES", 500)
+    rng, aborted = random.Random(seed), AbortedIndex()
+    entries, records = random_log(rng)
+    for row in ((1, 20, 30, 10), (2, 10, 70, 71), (1, 90, 200, 201)):
+        aborted.add(*row)
+    start, end = sorted(rng.sample(range(101), 2))
+    top, data = pack(entries, start, end, aborted)
+    found, offset = [], start
+    for span in objects.unpack_index(objects.check_bytes(top, data[top.position :][: top.length])):
+        block = objects.unpack_block(span, objects.check_bytes(span, data[span.position :][: span.length]))
+        assert span.first_offset == offset < span.end_offset
+        assert block.aborted.overlapping(offset, span.end_offset) == aborted.overlapping(offset, span.end_offset)
+        found += [one for one in decode_values(block.entry.chunks) if offset <= one[0] < span.end_offset]
+        offset = span.end_offset
+    assert (offset, found) == (end, [one for one in records if start <= one[0] < end])
+
+
+@pytest.mark.parametrize("lost", [0, 9, 19])
+def test_a_log_with_a_missing_entry_is_not_packed(lost):
+    entries, _ = random_log(random.Random(1))
+    del entries[lost]
+    with pytest.raises(BucketError, match="the local log"):
+        pack(entries, 0, 100)
+
+
+async def test_only_deleted_and_replaced_objects_are_garbage():
+    entries, _ = random_log(random.Random(1))
+    live = dict(pack(entries, start, start + 20) for start in (0, 20, 40))
+    failed = [pack(entries, *offsets, attempt=1)[0].name for offsets in ((20, 30), (20, 40), (20, 50), (40, 60))]
+    running = [pack(entries, 60, end)[0].name for end in (70, 80)]
+    store = Store(RemoteConfig(), MemoryBudget(1 << 30))
+    store._get = lambda span: live[span][span.position :][: span.length]
+    names = [*(span.name for span in live), *failed, *running, "t/notes"]
+    assert await garbage(store, names, TierState(3, 60, spans=tuple(live)), 25, 25) == [names[0], *failed]
