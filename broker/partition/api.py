@@ -124,7 +124,7 @@ class Partition(Protocol):
     def list_offset(
         self, timestamp_ms: int, current_leader_epoch: int, read_committed: bool, done: Callable[[ErrorCode, int, int, int], None]
     ) -> None:
-        """ListOffsets. `timestamp` ≥ 0, or -1 latest, -2 earliest, -3 max timestamp, -4 earliest local, -5 latest tiered.
+        """ListOffsets. `timestamp` ≥ 0, or -1 latest, -2 earliest, -3 max timestamp, -4 earliest local, -5 latest tiered, -6 next upload.
 
         Calls done(error, timestamp, offset, leader_epoch).
         """

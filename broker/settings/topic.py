@@ -19,7 +19,7 @@ NEVER_UNCLEAN = Ceiling(
     "If a majority is lost for good, continue with chronik-server admin force-membership",
 )
 _FSYNCED = "Not needed: every acknowledged record is fsynced."
-_NO_LAG = "Has no effect: a segment is uploaded as soon as it is sealed."
+_NO_LAG = "Not needed: a segment is uploaded as soon as it is sealed."
 
 COMPRESSION_TYPES = ("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")
 TIMESTAMP_TYPES = ("CreateTime", "LogAppendTime")

@@ -7,13 +7,27 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
+
 from broker.metrics import GAUGE, Family, Sample, counter
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
 from broker.tiering.service import Tiering
 from broker.tiering.store import Store
+from wal.entry import GroupId
 
+METHOD_INSPECT = "tier.inspect"
 VERIFIED_BLOCKS = 8
+
+
+async def inspect(tiering: Tiering, _sender: int, payload: bytes) -> bytes:
+    """Verify a part of a partition, or else return the rows and the ids of all partitions that this node leads."""
+    group, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
+    partitions = tiering.context.partitions
+    if not group:
+        return msgspec.msgpack.encode({"rows": list(rows(tiering)), "led": [key for key, one in partitions.items() if one.leadership()[1]]})
+    partition = partitions.get(GroupId(group))
+    return msgspec.msgpack.encode(await verify(tiering.store, partition, offset) if partition is not None and partition.leadership()[1] else None)
 
 
 def rows(tiering: Tiering) -> Iterator[dict[str, Any]]:

@@ -74,7 +74,7 @@ class Tiers(Mistakes):
         patch.setattr(objects, "BLOCK_BYTES", 2_000)
         patch.setattr(leader, "OBJECT_BYTES", 4_000)
         patch.setattr(leader, "FANOUT", 2)
-        often = {"log.retention.check.interval.ms": "1000"}
+        often = {"log.retention.check.interval.ms": "1000", "auto.leader.rebalance.enable": "false"}  # a new leader loads indexes
         for process in self.cluster.nodes.values():
             process.configure = lambda config: replace(config, remote=RemoteConfig(url="file:///simulated"), kafka={**config.kafka, **often})
 
@@ -187,5 +187,6 @@ MUTANTS = {
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_a_broken_rule_is_found(mutant, monkeypatch):
     monkeypatch.setattr(*MUTANTS[mutant])
-    with pytest.raises(Broken):
+    with pytest.raises(Broken) as found:
         Tiers(1, monkeypatch).run()
+    print(found.value)

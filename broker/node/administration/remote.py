@@ -11,10 +11,7 @@ import msgspec
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
-from broker.tiering.inspection import rows, verify
-from wal.entry import GroupId
-
-METHOD = "tier.inspect"
+from broker.tiering.inspection import METHOD_INSPECT, inspect
 
 
 class RemoteRequests:
@@ -22,23 +19,13 @@ class RemoteRequests:
 
     def __init__(self, base: NodeBase, progress: Progress, check_current: Callable[[], None]) -> None:
         self._base, self._progress, self._check_current = base, progress, check_current
-        base.links.serve(METHOD, self._serve)
-
-    async def _serve(self, _sender: int, payload: bytes) -> bytes:
-        """Verify a part of a partition, or else return the rows and the ids of all partitions that this node leads."""
-        group, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
-        member, found = self._progress.member, None
-        if member is not None and not group:
-            found = {"rows": list(rows(member.tiering)), "led": [key for key, one in member.replicas.by_id.items() if one.leadership()[1]]}
-        elif member is not None and (partition := member.replicas.by_id.get(GroupId(group))) is not None and partition.leadership()[1]:
-            found = await verify(member.tiering.store, partition, offset)
-        return msgspec.msgpack.encode(found)
 
     async def _ask(self, broker: int, group: bytes = b"", offset: int = 0) -> Any:
         base, payload = self._base, msgspec.msgpack.encode((group, offset))
+        if broker == base.node_id and self._progress.member is not None:
+            return msgspec.msgpack.decode(await inspect(self._progress.member.tiering, broker, payload))
         try:
-            asking = self._serve(broker, payload) if broker == base.node_id else base.links.call(broker, METHOD, payload, 60_000 if group else 3_000)
-            return msgspec.msgpack.decode(await asking)
+            return msgspec.msgpack.decode(await base.links.call(broker, METHOD_INSPECT, payload, 60_000 if group else 3_000))
         except OSError:
             return None
 

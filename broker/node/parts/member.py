@@ -57,6 +57,7 @@ from broker.settings.broker import KEEP_DELETED
 from broker.shares.calls import Peers
 from broker.shares.context import ShareContext
 from broker.shares.service import ShareService
+from broker.tiering.inspection import METHOD_INSPECT, inspect
 from broker.tiering.reads import Reads
 from broker.tiering.service import TierContext, Tiering, TierSettings
 from broker.tiering.store import Store
@@ -174,6 +175,7 @@ class Member:
         links.serve(METHOD_IS_MEMBER, self._reassignments.serve_is_member)
         links.serve(METHOD_COMPACTED, self._agreement.serve)
         links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
+        links.serve(METHOD_INSPECT, lambda sender, payload: inspect(self.tiering, sender, payload))
         links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 

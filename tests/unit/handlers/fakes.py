@@ -166,7 +166,7 @@ class FakePartition:
             done(ErrorCode.NONE, -1, self.high_watermark, self.leader_epoch)
         elif timestamp_ms in (-2, -4):
             done(ErrorCode.NONE, -1, self.log_start_offset, self.leader_epoch)
-        elif timestamp_ms == -5:
+        elif timestamp_ms in (-5, -6):
             done(ErrorCode.NONE, -1, -1, -1)
         else:
             self.disk.append(lambda: done(ErrorCode.NONE, 77, 0, self.leader_epoch))

@@ -321,7 +321,8 @@ class TestListOffsets:
         assert log.list_offset(-2) == log.list_offset(-4) == (ErrorCode.NONE, -1, 0, 1)
         assert log.list_offset(-3) == (ErrorCode.NONE, T + 203, 9, 1)
         assert log.list_offset(-5) == (ErrorCode.NONE, -1, -1, -1)
-        assert log.list_offset(-6)[0] is ErrorCode.INVALID_REQUEST
+        assert log.list_offset(-6) == log.list_offset(-5)
+        assert log.list_offset(-7)[0] is ErrorCode.INVALID_REQUEST
 
     def test_uncommitted_records_are_ignored(self, log: Replica) -> None:
         log.partition._max_timestamp = T + 10_000
