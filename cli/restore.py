@@ -56,15 +56,15 @@ def run(config: NodeConfig, url: str) -> None:
         print(f"Restoring backup {manifest.number}", file=sys.stderr)
         if config.kafka_setup:
             mark(directory)
-        _fill(config, archive, manifest)
-        report.write_text(heading + describe(manifest))
+        prefixes = _fill(config, archive, manifest)
+        report.write_text(heading + describe(manifest, prefixes))
     except (BackupError, BucketError, WalError, OSError) as error:
         advice = f"; empty {directory} before the next attempt" if has_data(directory) else ""
         raise StartError(Exit.UNEXPECTED, f"the restore has failed: {error}{advice}") from error
     print(report.read_text(), end="", file=sys.stderr)
 
 
-def _fill(config: NodeConfig, archive: Archive, manifest: Manifest) -> None:
+def _fill(config: NodeConfig, archive: Archive, manifest: Manifest) -> set[str]:
     """The identity is saved last: without it, no node starts with these logs."""
     files, directory, cluster_id = RealFileSystem(), str(config.data_dir), secrets.token_hex(16)
     settings = WalSettings(segment_bytes=config.storage.segment_size_bytes)
@@ -72,18 +72,20 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest) -> None:
     try:
         mark_for_ranges(files, directory)
         store.access.ranges = True
-        restore(archive, manifest, store, config, cluster_id)
+        prefixes = restore(archive, manifest, store, config, cluster_id)
     finally:
         store.close()
     identity = as_member(new_identity(config.node_id, secrets.token_hex(16)))
     IdentityStore(files, directory).save(msgspec.structs.replace(identity, cluster_id=cluster_id, generation=0))
+    return prefixes
 
 
-def describe(manifest: Manifest) -> str:
+def describe(manifest: Manifest, prefixes: set[str]) -> str:
     image = saved_image(manifest)
     lost = [f"{topic.name}-{one.partition}" for topic in image.topics.values() for one in topic.partitions if one.group_id in image.lost]
     moment = f"{datetime.fromtimestamp(manifest.time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
     lines = [f"Saved at {moment}, with these faults:" if lost or manifest.doubtful else f"Complete up to {moment}. No transaction is torn."]
     lines += [f"{name} is empty, because it was lost before the backup." for name in lost]
     lines += [f"Transactions of {name!r} that ended during the backup may be torn." for name in manifest.doubtful]
+    lines += [f"Tiered records stay in {url}, so keep it. Their objects exist; kraft-ctl remote verify reads them." for url in sorted(prefixes)]
     return "\n".join(lines) + "\n"

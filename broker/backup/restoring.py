@@ -6,17 +6,20 @@ ids continue far above those that clients have seen.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import cast
 
+import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import Archive, BackupError, Chain, Manifest
-from broker.config import NodeConfig
+from broker.config import NodeConfig, RemoteConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.records import Record, decode_records, encode_records
@@ -25,8 +28,10 @@ from broker.partition.observer import join_state
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
 from broker.records.control import Marker, marker_batch
+from broker.remote.bucket import BucketError
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from broker.settings.live import static_settings
+from broker.tiering.store import CACHE_BYTES, Store
 from raft.api import Clock, Group
 from raft.core.membership import encode, simple
 from wal.api import AppliedState, GroupLog, StartState, WalStore
@@ -40,14 +45,16 @@ def saved_image(manifest: Manifest) -> MetadataImage:
     return builder.image(0)
 
 
-def restore(archive: Archive, manifest: Manifest, store: WalStore, config: NodeConfig, cluster_id: str) -> None:
-    """Everything is fsynced on return. Raises BackupError."""
+def restore(archive: Archive, manifest: Manifest, store: WalStore, config: NodeConfig, cluster_id: str) -> set[str]:
+    """Returns the URLs at which tiered records stay. Everything is fsynced by then. Raises BackupError."""
+    prefixes: set[str] = set()
     image, voters, term = saved_image(manifest), encode(simple([config.node_id])), manifest.term + TERMS_AHEAD
     meta = store.create_group(META_GROUP, META_TOPIC, voters)
     _write(store)  # from now on, no node takes the directory for an empty one
     defaults = static_settings(config)
     for topic in image.topics.values():
         settings = TopicConfig.parse(topic.configs, defaults, config.storage.segment_size_bytes)
+        settings = replace(settings, mirror=topic.origin.mirror) if topic.origin else settings
         for partition in topic.partitions:
             log = store.create_group(partition.group_id, topic.name, voters)
             log.save_hard_state(term, 0)
@@ -56,14 +63,17 @@ def restore(archive: Archive, manifest: Manifest, store: WalStore, config: NodeC
                 if topic.name == GROUPS_TOPIC and chain.start is not None:
                     _begin(log, _groups_state(archive.start(chain.start)))
                 elif chain.index:
-                    _replay(archive, chain, store, log, replace(settings, mirror=topic.origin.mirror) if topic.origin else settings, manifest.time_ms)
-            except BackupError as error:
+                    replica = _replay(archive, chain, store, log, settings, manifest.time_ms)
+                    if replica.tier.spans:
+                        prefixes |= asyncio.run(_check_tiered(replica, config.remote))
+            except (BackupError, BucketError) as error:
                 raise BackupError(f"{topic.name}-{partition.partition}: {error}") from error
     meta.save_hard_state(1, 0)
     others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
     records = list(_new_metadata(image, cluster_id, config.node_id, others))
     meta.append([_next_entry(meta, encode_records(records), len(records))])
     _write(store)
+    return prefixes
 
 
 def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Sequence[int]) -> Iterator[Record]:
@@ -108,7 +118,7 @@ def _begin(log: GroupLog, start: StartState) -> AppliedState:
     return state
 
 
-def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, settings: TopicConfig, time_ms: int) -> None:
+def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, settings: TopicConfig, time_ms: int) -> Partition:
     """Apply the chain as a follower would, which needs only the group's log and no timers. Then abort the open transactions."""
     clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
     partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
@@ -127,15 +137,23 @@ def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, sett
         apply(
             [Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one for one in entries]
         )
-    if chain.start is not None and partition.log_start_offset < chain.start.end_offset:  # retention ran after the cut
-        apply([_next_entry(log, encode_command(LogStart(chain.start.end_offset)), 0)])
+    if chain.start is not None and partition.local_start_offset < (offset := chain.start.end_offset):  # retention ran after the cut
+        tier = msgspec.structs.replace(partition.tier, version=partition.tier.version + 1, local_start_offset=offset)
+        apply([_next_entry(log, encode_command(tier if tier.end_offset >= offset else LogStart(offset)), 0)])
     if settings.mirror and partition.copy_state.phase != PROMOTED:
-        return  # the source ends its own transactions
+        return partition  # the source ends its own transactions
     term = log.hard_state.term
     for producer_id in list(partition.producers.transactions.open):
         batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, False), time_ms)
         batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
         apply([_next_entry(log, bytes(batch), 1)])
+    return partition
+
+
+async def _check_tiered(partition: Partition, config: RemoteConfig) -> set[str]:
+    """Read the index at the end of each tiered object, and return their URLs. Raises BucketError."""
+    blocks = Store(config, MemoryBudget(CACHE_BYTES)).blocks(partition.tier.spans, lambda span: span.end_offset > partition.log_start_offset)
+    return {span.url async for span in blocks}
 
 
 def _next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:

@@ -31,6 +31,7 @@ class Cut(NamedTuple):
     read: Callable[[ReadJob], Awaitable[None]]
     segments: dict[int, int]
     state: StartState | None = None
+    tiered_offset: int = 0
 
 
 class Saver:

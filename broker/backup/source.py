@@ -64,7 +64,7 @@ def _cut(partition: Partition) -> Cut:
         index = partition.capture().index
         return Cut(log, index, read, {}, StartState(index, partition.leader_epoch, partition.high_watermark, b"", partition.observer.capture()))
     segments = {segment.number: segment.end_offset for segment in log.segments()} if partition.config.compacted else {}
-    return Cut(log, log.committed_index, read, segments)
+    return Cut(log, log.committed_index, read, segments, tiered_offset=partition.tier.end_offset)
 
 
 class Source:
@@ -114,7 +114,7 @@ class Source:
             partition = self._partitions.get(GroupId(group))
             if partition is None or partition.group.log is not cut.log:
                 raise BackupError(f"{cut.log.topic}-{cut.log.partition} was moved or deleted during the backup")
-            if cut.state is None and saved.start is not None and saved.start.end_offset > partition.log_start_offset:
-                raise BackupError(f"{partition.topic}-{partition.index} has records that are not on its disk, which a backup cannot save")
+            if cut.state is None and saved.start is not None and saved.start.end_offset > max(partition.log_start_offset, cut.tiered_offset):
+                raise BackupError(f"records of {partition.topic}-{partition.index} have left the disk during the backup")
         await saver.flush()
         return response

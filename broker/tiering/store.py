@@ -5,16 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
-from concurrent.futures import Future
 from dataclasses import replace
 from functools import cache, partial
-from threading import Thread
 from typing import TypeVar
 
 from broker.config import RemoteConfig
 from broker.memory import MemoryBudget
 from broker.partition.tier_state import Span
 from broker.remote.bucket import Bucket, BucketError, open_bucket
+from broker.remote.threads import on_thread
 from broker.tiering.objects import check_bytes, unpack_index
 
 READS_MAX = 16
@@ -57,18 +56,7 @@ class Store:
         self._reads = asyncio.Semaphore(READS_MAX)
 
     async def on_thread(self, work: Callable[[], _T]) -> _T:
-        """A pool's threads would keep the process from ending while a request hangs."""
-        result: Future[_T] = Future()
-
-        def run() -> None:
-            if result.set_running_or_notify_cancel():
-                try:
-                    result.set_result(work())
-                except Exception as error:  # noqa: BLE001 - the caller gets it
-                    result.set_exception(error)
-
-        Thread(target=run, name="remote", daemon=True).start()
-        return await asyncio.wrap_future(result)
+        return await on_thread(work)
 
     async def call(self, work: Callable[[Bucket], _T]) -> _T:
         """Run `work` with this cluster's bucket."""

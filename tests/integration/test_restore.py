@@ -19,6 +19,7 @@ from broker.remote.bucket import open_bucket
 from tests.integration import test_mirror
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.integration.test_bucket import minio  # noqa: F401
+from tests.integration.test_tiering import TIERED, VALUES, wait_tier
 from tests.processes import ProcessCluster, wait_until
 
 REGISTRY_PORT = "CHRONIK_SCHEMA_REGISTRY_PORT"
@@ -136,15 +137,27 @@ def take_jobs(cluster, count):
 @pytest.mark.long
 @pytest.mark.timeout(240)
 def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
-    url, views = f"file://{tmp_path}/bucket", ("quota list", "schema get orders-value", "consume table")
+    url, views = f"file://{tmp_path}/bucket", ("quota list", "schema get orders-value")
     environment = {**GROUPS, REGISTRY_PORT: str(free_base((0,))), "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    environment |= {"CHRONIK_KAFKA__LOG_CLEANER_BACKOFF_MS": "500", "CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "500"}
     with ProcessCluster(tmp_path / "old", 1, environment) as cluster:
-        for topic in ("ticks", "jobs", "table --config cleanup.policy=compact"):
+        for topic in ("ticks", "jobs", "table --config cleanup.policy=compact --config segment.ms=500 --config min.cleanable.dirty.ratio=0.01"):
             ctl(cluster, f"topic create {topic}")
         ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
         ctl(cluster, "quota set producer_byte_rate=10MiB --for-user ann")
         ctl(cluster, "schema register orders-value -", '"string"')
-        ctl(cluster, "produce table --json", '{"key": "a", "value": "b"}\n')
+
+        def compacted():
+            ctl(cluster, "produce table --json", '{"key": "a", "value": "new"}\n')
+            return "old" not in ctl(cluster, "consume table")
+
+        ctl(cluster, "produce table --json", '{"key": "b", "value": "kept"}\n')
+        for _ in range(5):
+            ctl(cluster, "produce table --json", '{"key": "a", "value": "old"}\n')
+        wait_until("a compaction", compacted)
+        make_topic(cluster, "clicks", replicas=1, settings={**TIERED, "local.retention.bytes": "1"})
+        produce(producer_of(cluster), "clicks", VALUES[:500])
+        wait_tier(cluster, "local_start_offset", 300)
         produce(producer_of(cluster), "jobs", [b"done"])
         assert take_jobs(cluster, 1) == [b"done"]
         produce(producer_of(cluster), "jobs", [b"waiting"])
@@ -160,9 +173,17 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
                 node.wait_ready()
                 node.environment[REGISTRY_PORT] = registry_port(tmp_path / "dev")
                 assert [ctl(copy, view) for view in views] == [ctl(cluster, view) for view in views]
+                table = map(json.loads, ctl(copy, "consume table --format json").splitlines())
+                assert {row["key"]: row["value"] for row in table} == {"a": "new", "b": "kept"}
                 assert take_jobs(copy, 1) == [b"waiting"]
+                assert consume(copy, "clicks", 500) == VALUES[:500]
             finally:
                 node.terminate()
+
+        gone = min((tmp_path / "bucket").glob("topics/*/*/0/*"))
+        gone.unlink()
+        with pytest.raises(AssertionError, match=f"restore has failed: clicks-0.*{gone.name}"), restoring(tmp_path / "broken", 1, url, {}):
+            pass
 
         (tmp_path / "bucket").rename(tmp_path / "away")
         (tmp_path / "bucket").touch()

@@ -13,20 +13,24 @@ from broker.backup.restoring import restore
 from broker.backup.rounds import KEPT_MS, Rounds, doubtful
 from broker.backup.source import Source
 from broker.coordinator.transactions.state import TransactionState
-from broker.metadata.builder import topic_image
+from broker.metadata.builder import ImageBuilder, topic_image
 from broker.metadata.image import MetadataImage
-from broker.metadata.records import PartitionSpec, TopicCreated
+from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, decode_state, encode_command
 from broker.records.builder import build_batch
 from broker.records.reader import Record, read_batch
 from broker.remote.bucket import BucketError, MissingObject, Stored
+from broker.replicas.forced_recovery import read_image
+from broker.security.acls import Acl
+from broker.security.credentials import Credential
 from cli.config import load, node_config
 from raft.core.membership import encode, simple
-from wal.entry import Entry, EntryKind
+from wal.entry import META_GROUP, Entry, EntryKind
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
+from wal.snapshot import SnapshotStore
 
 
 class MemoryBucket:
@@ -136,6 +140,7 @@ class World:
         with closing(open_store(directory)) as store:
             restore(self.archive, self.archive.newest(), store, node_config(load({"data_dir": str(directory)}, {}, None)), "cd" * 16)
         with closing(open_store(directory)) as store:
+            self.restored_image = read_image(store.groups[META_GROUP], SnapshotStore(store.fs, str(directory), "none"))
             for group in self.groups:
                 log = store.groups[group]
                 index = log.first_index
@@ -245,6 +250,18 @@ def test_every_flipped_or_missing_byte_is_reported_with_its_object(world, folder
             world.bucket.objects[name] = whole[:place] + rest
             with pytest.raises(BackupError, match=name):
                 list(world.archive.entries(world.archive.newest().chains[world.groups[0]]))
+
+
+def test_users_and_acls_return_and_no_producer_id_is_used_again(world):
+    builder, acl = ImageBuilder(world.image), Acl(2, "t", 3, "User:ann", "*", 3, 3)
+    for record in (CredentialChanged("ann", "SCRAM-SHA-256", Credential(4096, b"a", b"b", b"c")), AclsChanged((acl,)), ProducerIdBlock(1000)):
+        builder.apply(record)
+    world.image = builder.image(2)
+    world.save()
+    assert world.restored() == world.model
+    image = world.restored_image
+    assert (image.users, list(image.acls.values())) == (world.image.users, [(acl,)])
+    assert image.next_producer_id > 1 << 32
 
 
 def test_a_deleted_object_is_uploaded_again(world):

@@ -220,7 +220,7 @@ class Member:
             controls=lambda: self.meta_group.serving and self.meta_group.lease_valid(),
             new_id=base.random_id,
             check_interval_ms=int_setting(base.settings, "log.retention.check.interval.ms"),
-            keep_ms=0,
+            keep_ms=base.config.remote.kept_for_backups_ms,
         )
 
     def _tier(self, now_ms: int) -> None:
