@@ -15,6 +15,7 @@ from broker.tiering.expiry import expired_offset, garbage
 from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records
 from broker.tiering.store import Store
 from wal.entry import Entry
+from wal.errors import check
 
 OBJECT_BYTES = 16 << 20
 ENTRY_BYTES = 400
@@ -102,6 +103,7 @@ class TierLeader:
         """Let all replicas delete their files below `offset`."""
         partition = self.partition
         if offset > partition.local_start_offset:
+            check(offset <= partition.tier.end_offset, "records must be uploaded before they leave the disks")
             epochs = [one for one in partition.epochs() if one[1] <= offset]
             deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
             await self._commit(partition.tier, local_start_offset=offset, epochs=tuple(epochs[deleted:]))

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import psutil
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, ShareConsumer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from broker.remote.bucket import open_bucket
@@ -52,7 +52,10 @@ def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
         leader.kill()
         leader.start()
         cluster.wait_ready()
-        produce(producer, "clicks", VALUES[800:])
+        last = produce(producer, "clicks", VALUES[800:])[-1]
+        with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "tail", "enable.auto.commit": False})) as consumer:
+            consumer.assign([TopicPartition("clicks", 0, last)])
+            assert consumer.poll(30).value() == VALUES[-1]
         server.send_signal(signal.SIGCONT)
         wait_tier(cluster, "local_start_offset", 1200)
 
@@ -99,6 +102,12 @@ def test_a_full_disk_gives_up_uploaded_records_and_damage_is_named(tmp_path):
         wait_until("health to name the object", reported)
         first.write_bytes(whole)
         assert consume(cluster, "clicks", 600) == VALUES[:600]
+        ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
+        with closing(ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": "workers"})) as worker:
+            worker.subscribe(["clicks"])
+            jobs = []
+            wait_until("all jobs", lambda: jobs.extend(one.value() for one in worker.poll(0.5)) or len(jobs) >= 600)
+        assert sorted(jobs) == VALUES[:600]
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         (newest,) = admin.list_offsets({TopicPartition("clicks", 0): OffsetSpec.max_timestamp()}).values()
         assert newest.result(30).offset == 0

@@ -153,7 +153,6 @@ class Tiers(Mistakes):
         self._wait("an empty bucket", lambda: list(self.bucket.objects) == ["owner"])
 
 
-@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_every_record_is_read_from_the_bucket(seed, monkeypatch):
@@ -187,6 +186,5 @@ MUTANTS = {
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_a_broken_rule_is_found(mutant, monkeypatch):
     monkeypatch.setattr(*MUTANTS[mutant])
-    with pytest.raises(Broken) as found:
+    with pytest.raises(Broken):
         Tiers(1, monkeypatch).run()
-    print(found.value)
