@@ -6,7 +6,6 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from decimal import Decimal
 from typing import Any, NamedTuple
 
 from cli.ctl.exits import Exit
@@ -70,6 +69,8 @@ def _scalar(value: Any) -> str:
         if _PLAIN.fullmatch(value) and value.lower() not in _WORDS:
             return value
         return _SPECIAL.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(value, ensure_ascii=False))  # JSON strings are YAML, too
+    from decimal import Decimal  # not needed for --help
+
     text = str(value).lower() if isinstance(value, Decimal) else json.dumps(value)
     return text.replace("e", ".0e") if isinstance(value, float | Decimal) and "." not in text else text  # YAML 1.1 reads 1e-9 as a string
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Annotated, Any
+from urllib.parse import urlencode
 
 import typer
 
@@ -48,8 +49,6 @@ def status(session: Session, topic: Topic = "") -> Answer:
 @command(app, "verify", ADMIN_READ)
 def verify(session: Session, topic: Topic = "") -> Answer:
     """Download and check all tiered records."""
-    from urllib.parse import urlencode  # not needed for --help
-
     found, errors = _state(session, topic)
     size_bytes = 0
     for row in found["partitions"]:
