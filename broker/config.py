@@ -308,6 +308,22 @@ class AuditConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class RemoteConfig:
+    SECTION = "remote"
+    url: str = key(Kind.TEXT, "", "Bucket and prefix: s3://, gs://, az:// or file://. `config check` tries it.")
+    endpoint: str = key(Kind.TEXT, "", "For s3://: the URL of a store other than Amazon's.")
+    region: str = key(Kind.TEXT, "", "For s3://: the region of the bucket.")
+    access_key: str = key(Kind.TEXT, "", "For s3://: the id of the key; unset: the AWS variables or the role of the machine.", secret=True)
+    secret_key: str = key(Kind.TEXT, "", "For s3://: the secret of the key.", secret=True)
+    backup_interval_ms: int = key(Kind.MS, 0, "Time between backups of the cluster to remote.url; 0: none.", name="remote.backup_interval")
+
+    @property
+    def kept_for_backups_ms(self) -> int:
+        """How long deleted tiered records keep their objects: the newest backup may be a day behind, and still point to them."""
+        return 86_400_000 + self.backup_interval_ms if self.backup_interval_ms else 0
+
+
+@dataclass(frozen=True, slots=True)
 class WorkersConfig:
     SECTION = "workers"
     count: str = key(Kind.COUNT, "1", "Worker processes, each a broker of its own; auto: one per core.", env=("CLUSTER_WORKERS", "WORKERS"))
@@ -376,6 +392,7 @@ class NodeConfig:
     issuer: Issuer | None = None
     """Of bearer tokens, from the settings without a listener's prefix."""
     workers: WorkersConfig = field(default_factory=WorkersConfig)
+    remote: RemoteConfig = field(default_factory=RemoteConfig)
     worker: int | None = None
     """The number of this worker, if a supervisor has started the process."""
     source: tuple[str, dict[str, Value], tuple[str, ...]] | None = field(default=None, repr=False, compare=False)
