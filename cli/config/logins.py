@@ -41,7 +41,10 @@ def read_issuer(settings: Settings) -> None:
             for key, name in _SHORT_FORM.items():
                 text = text.replace(name, key)
         (settings.warnings if settings.listeners else settings.problems).append(text)
-    if settings.listeners and not any(one.issuer or one.closed for one in settings.listeners):
+    if settings.issuer and (unchecked := [one.name for one in settings.listeners if one.closed or OAUTHBEARER in one.unusable]):
+        settings.issuer = None  # the listener may be meant to refuse some of its tokens
+        settings.warnings.append(f"until listener {unchecked[0]} is corrected, the HTTP ports accept only the bearer tokens of other listeners")
+    elif settings.listeners and not any(one.issuer or one.closed for one in settings.listeners):
         settings.warnings.append(f"no listener accepts bearer tokens; add {OAUTHBEARER} to sasl.enabled.mechanisms of one with SASL")
     settings.warnings[:] = dict.fromkeys(settings.warnings)  # each listener has warned of the same issuer
 

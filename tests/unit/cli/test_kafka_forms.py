@@ -135,3 +135,13 @@ async def test_admin_logins_decides_whether_a_password_replaces_the_certificate(
     assert (await _caller(view, AdminConfig(tls=TlsConfig("a", ca_file=ca_file), logins=logins), *request, certificate)).user == "a"
     with pytest.raises(Refused, match="client certificate"):
         await _caller(view, AdminConfig(tls=TlsConfig("a", ca_file="b"), logins=False), *request, "")
+
+
+@pytest.mark.parametrize("mechanisms", ["OAUTHBEARER", "OAUTHBEARER,SCRAM-SHA-256"])
+def test_the_http_ports_are_no_way_around_a_java_handler(mechanisms):
+    given = {"listeners": "SASL_PLAINTEXT://:9092,PLAINTEXT://:9094", "sasl.enabled.mechanisms": mechanisms}
+    given |= {JWKS_URL: "file:///k", ISSUER: "me", AUDIENCE: "kafka"}
+    assert load({"kafka_setup": True}, {}, None, given).issuer
+    given["listener.name.sasl_plaintext.oauthbearer.sasl.server.callback.handler.class"] = "org.example.Handler"
+    config = node_config(load({"kafka_setup": True}, {}, None, given))
+    assert not any(one.issuer for one in (config, *config.listeners))
