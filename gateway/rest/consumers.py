@@ -61,9 +61,13 @@ class _Poll(Struct):
     max_bytes: int = -1
 
 
+def _name(request: Request, instance: str = "") -> Name:
+    return Name(request.user.user, request.user.unlimited, request.path_params["group"], instance or request.path_params["instance"])
+
+
 async def create(request: Request) -> Response:
     settings, node = parse(await read(request), Settings, Code.CONSUMER_SETTINGS), request.app.state.node
-    name = Name(request.user.user, request.path_params["group"], settings.id or settings.name or f"rest-consumer-{token_hex(16)}")
+    name = _name(request, settings.id or settings.name or f"rest-consumer-{token_hex(16)}")
     if "/" in name.instance:
         raise RestError(Code.CONSUMER_SETTINGS, "The name of a consumer instance must not contain a slash")
     url = await run_in_threadpool(node.ask, "rest_proxy_url") or str(request.base_url)
@@ -73,7 +77,7 @@ async def create(request: Request) -> Response:
 
 
 async def delete(request: Request) -> Response:
-    await request.app.state.instances.delete(Name(request.user.user, **request.path_params))
+    await request.app.state.instances.delete(_name(request))
     return answer(None)
 
 
@@ -151,7 +155,7 @@ async def records(request: Request) -> Response:
         poll = msgspec.convert(dict(request.query_params), _Poll, strict=False)
     except msgspec.ValidationError as error:
         raise RestError(Code.BAD_REQUEST, str(error)) from None
-    async with request.app.state.instances.using(Name(request.user.user, **request.path_params)) as instance:
+    async with request.app.state.instances.using(_name(request)) as instance:
         media_type, accepted = f"application/vnd.kafka.{instance.format}.v2+json", set(MEDIA_TYPE.findall(request.headers.get("accept", "")))
         if accepted and not accepted & {"", instance.format}:
             raise RestError(Code.OTHER_FORMAT, f"The consumer has the format {instance.format}; send Accept: {media_type}")
@@ -160,9 +164,10 @@ async def records(request: Request) -> Response:
         instance.put_back(found[count:])  # before the next await, during which the consumer may commit
         sent = 0
         try:
-            rows = await run_in_threadpool(_rows, Converter(request.app.state.node, request.user), instance.format, found[:count])
-            response = answer(rows, media_type)
-            sent = 0 if await request.is_disconnected() else len(rows)
+            with instance.consumer.uncommitted(found[:count]):
+                rows = await run_in_threadpool(_rows, Converter(request.app.state.node, request.user), instance.format, found[:count])
+                response = answer(rows, media_type)
+                sent = 0 if await request.is_disconnected() else len(rows)
             return response
         finally:
             instance.put_back(found[sent:count])
@@ -195,7 +200,7 @@ def _rows(converter: Converter, form: str, found: Sequence[ConsumerRecord]) -> l
 def _route(method: str, path: str, work: Callable[[Instance, bytes], Awaitable[Any]]) -> Route:
     async def respond(request: Request) -> Response:
         body = await read(request)
-        async with request.app.state.instances.using(Name(request.user.user, **request.path_params)) as instance:
+        async with request.app.state.instances.using(_name(request)) as instance:
             return answer(await work(instance, body))
 
     return Route(f"{_INSTANCE}/{path}", respond, methods=[method])

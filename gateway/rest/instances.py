@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Literal, NamedTuple
 
-from aiokafka import ConsumerRebalanceListener, ConsumerRecord, TopicPartition
+from aiokafka import ConsumerRebalanceListener, ConsumerRecord
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from aiokafka.errors import KafkaError
@@ -18,7 +18,7 @@ from msgspec import Struct
 from gateway.loop import TunnelHost
 from gateway.rest.bodies import Int32
 from gateway.rest.errors import Code, RestError
-from gateway.rest.tunneled import TunneledConsumer
+from gateway.rest.tunneled import TunneledConsumer, first_offsets
 
 log = logging.getLogger("chronik_server")
 
@@ -43,6 +43,7 @@ class Settings(Struct, rename=lambda name: name.replace("_", "."), forbid_unknow
 
 class Name(NamedTuple):
     user: str
+    unlimited: bool  # a user may have the name under which an operator's token acts
     group: str
     instance: str
 
@@ -96,7 +97,7 @@ class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
 
     def put_back(self, records: Sequence[ConsumerRecord]) -> None:
         """Let the next poll return these records again."""
-        firsts = {TopicPartition(one.topic, one.partition): one.offset for one in reversed(records)}
+        firsts = first_offsets(records)
         for partition in firsts.keys() & self.consumer.assignment():
             self.consumer.seek(partition, firsts[partition])
 

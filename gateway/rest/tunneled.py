@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
-from aiokafka import AIOKafkaClient, AIOKafkaConsumer, TopicPartition
+from aiokafka import AIOKafkaClient, AIOKafkaConsumer, ConsumerRecord, TopicPartition
+from aiokafka.structs import OffsetAndMetadata
 
 from gateway.loop import TunnelHost
 
 LAST_COMMIT_S = 30.0
 METADATA_AGE_MS = 10_000
 """A consumer finds new topics and partitions after this time."""
+
+
+def first_offsets(records: Sequence[ConsumerRecord]) -> dict[TopicPartition, int]:
+    return {TopicPartition(one.topic, one.partition): one.offset for one in reversed(records)}
 
 
 class _Client(AIOKafkaClient):  # type: ignore[misc]
@@ -40,6 +47,20 @@ class TunneledConsumer(AIOKafkaConsumer):  # type: ignore[misc]
                     await asyncio.wait_for(self.commit(), LAST_COMMIT_S)
         finally:
             await super().stop()
+
+    @contextmanager
+    def uncommitted(self, records: Sequence[ConsumerRecord]) -> Iterator[None]:
+        """Keep records that were just polled out of the commits that aiokafka makes in the background, also before a rebalance."""
+        if not records:
+            yield
+            return
+        assignment = self._subscription.subscription.assignment
+        consumed = assignment.all_consumed_offsets
+        assignment.all_consumed_offsets = lambda: consumed() | {one: OffsetAndMetadata(first, "") for one, first in first_offsets(records).items()}
+        try:
+            yield
+        finally:
+            del assignment.all_consumed_offsets
 
     async def committed_with_metadata(self, partitions: list[TopicPartition]) -> Any:
         return await self._coordinator.fetch_committed_offsets(partitions)

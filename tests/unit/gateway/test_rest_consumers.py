@@ -1,0 +1,63 @@
+"""The consumers of the REST proxy, with aiokafka's own state of positions and no broker."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import httpx
+import pytest
+from aiokafka import TopicPartition
+
+from gateway.node import Caller
+from gateway.rest import consumers
+from gateway.rest.app import create_app
+from gateway.rest.tunneled import TunneledConsumer
+
+INSTANCE, PLACE = "/consumers/g/instances/one", TopicPartition("t", 0)
+CALLERS = {b"operator": Caller("token", "::1", True), b"namesake": Caller("token", "::1"), b"other": Caller("other", "::1")}
+
+
+@pytest.fixture
+async def proxy(monkeypatch):
+    """An HTTP client of the operator, and the consumer of its instance."""
+    started = []
+
+    async def start(consumer):
+        started.append(consumer)
+        consumer.assign([PLACE])
+        consumer.seek, consumer._closed = consumer._subscription.seek, True
+
+    monkeypatch.setattr(TunneledConsumer, "start", start)
+    node = SimpleNamespace(ask=lambda _: "", identify=lambda scope: CALLERS[dict(scope["headers"])[b"authorization"]])
+    transport = httpx.ASGITransport(create_app(node))
+    async with httpx.AsyncClient(transport=transport, base_url="http://proxy", headers={"authorization": "operator"}) as client:
+        assert (await client.post("/consumers/g", json={"name": "one", "format": "json"})).status_code == 200
+        yield client, started[0]
+
+
+@pytest.mark.parametrize(
+    ("headers", "code"), [({"authorization": "namesake"}, 40403), ({"authorization": "other"}, 40403), ({"origin": "null"}, 40301)]
+)
+async def test_only_its_owner_uses_an_instance(proxy, headers, code):
+    client, _ = proxy
+    for route in consumers.routes:
+        if "{instance}" in route.path:
+            response = await client.request(min(route.methods), route.path.format(group="g", instance="one"), headers=headers)
+            assert response.json()["error_code"] == code
+    assert (await client.delete(INSTANCE)).status_code == 204
+
+
+@pytest.mark.parametrize(("values", "returned"), [((b"1", b"2"), 2), ((b"1", b"bad"), 1), ((b"bad", b"2"), 0), ((), 0)])
+async def test_a_commit_covers_only_returned_records(proxy, monkeypatch, values, returned):
+    client, consumer = proxy
+    found = [SimpleNamespace(**PLACE._asdict(), offset=offset, key=None, value=value, headers=()) for offset, value in enumerate(values)]
+    consumer.getmany = AsyncMock(return_value={PLACE: found})
+    consumer.seek(PLACE, len(found))
+    commits, rows = [], consumers._rows
+
+    def commit():
+        commits.append(consumer._subscription.subscription.assignment.all_consumed_offsets()[PLACE].offset)
+
+    monkeypatch.setattr(consumers, "_rows", lambda *arguments: commit() or rows(*arguments))
+    await client.get(f"{INSTANCE}/records")
+    commit()
+    assert commits == [0, returned]
