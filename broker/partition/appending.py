@@ -158,10 +158,11 @@ class Appender:
         done: Callable[[AppendResult], None],
         verification: Verification | None = None,
         prepared: bool = False,
+        waited_ms: int = 0,
     ) -> None:
         """See `broker.partition.api.Partition.append`.
 
-        `verification`: the coordinator's answer about the producer's transaction. `prepared`: the records have passed the Preparer.
+        `verification`: the coordinator's answer about the producer's transaction. `prepared`: the records have passed the Preparer, in `waited_ms`.
         """
         result = self._refusal(len(records), acks)
         if result is None:
@@ -171,23 +172,29 @@ class Appender:
                 needs_preparing = not prepared and (config.compacted or bool(self._preparer.waiting))
                 if config.schemas is not None and not prepared and not needs_preparing:
                     needs_preparing = not self._preparer.has_known_schemas(records, config.schemas)
-                result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared)
+                result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared, waited_ms)
             except SequenceGapError as gap:
-                result = _EARLIER_MISSING if self._batches_may_be_missing() else self._definite_error(gap)
+                result = _EARLIER_MISSING if self._batches_may_be_missing(waited_ms) else self._definite_error(gap)
             except KafkaError as error:
                 result = self._definite_error(error)
         else:
             self._remember_refusal()
         if result is _UNPREPARED:
-            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification))
+            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, self._context.clock.now_ms()))
         elif result is not None:
             done(result)
 
     def _append_prepared_request(
-        self, acks: int, done: Callable[[AppendResult], None], verification: Verification | None, records: memoryview, refusal: AppendResult | None
+        self,
+        acks: int,
+        done: Callable[[AppendResult], None],
+        verification: Verification | None,
+        arrived_ms: int,
+        records: memoryview,
+        refusal: AppendResult | None,
     ) -> None:
         if refusal is None:
-            self.append(records, acks, done, verification, prepared=True)
+            self.append(records, acks, done, verification, prepared=True, waited_ms=self._context.clock.now_ms() - arrived_ms)
             return
         if refusal.error in (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS):
             self._remember_refusal()
@@ -200,9 +207,9 @@ class Appender:
     def _remember_refusal(self) -> None:
         self._refused_ms = self._context.clock.now_ms()
 
-    def _batches_may_be_missing(self) -> bool:
-        """Whether earlier batches may just have been refused."""
-        return self._context.clock.now_ms() - self._refused_ms < GAP_GRACE_MS
+    def _batches_may_be_missing(self, waited_ms: int) -> bool:
+        """Whether earlier batches may just have been refused. The time that the request has waited here does not count."""
+        return self._context.clock.now_ms() - waited_ms - self._refused_ms < GAP_GRACE_MS
 
     def append_prepared(self, batches: Sequence[bytearray], done: Callable[[AppendResult], None]) -> None:
         """See `Partition.append_prepared`. The callers limit their pending bytes themselves; the limit for clients does not apply. Their records are
@@ -295,7 +302,9 @@ class Appender:
             return NOT_LEADER  # a response without a majority requires a valid lease
         return None
 
-    def _accept(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int, prepared: bool) -> AppendResult | None:
+    def _accept(
+        self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int, prepared: bool, waited_ms: int
+    ) -> AppendResult | None:
         """A header is believed unless it contradicts itself (Sarama up to 1.45.0 sends -1 as the largest timestamp), or would get the records
         refused or deleted."""
         config = self.config
@@ -334,7 +343,7 @@ class Appender:
         base_offset = self.end_offset
         changes: dict[int, ProducerEntry] = {}
         if idempotent:
-            verdict = self._producers.check(batches, base_offset, verified, self._batches_may_be_missing())
+            verdict = self._producers.check(batches, base_offset, verified, self._batches_may_be_missing(waited_ms))
             if verdict.duplicate is not None:
                 return self._answer_retry(verdict.duplicate, acks, done)
             changes = verdict.changes

@@ -7,7 +7,9 @@ import pytest
 from broker.errors import ErrorCode
 from broker.partition import producers
 from broker.partition.appending import GAP_GRACE_MS
+from broker.partition.config import TopicConfig
 from broker.partition.expiry import CHECK_INTERVAL_MS, ProducerExpiry, fair_share
+from broker.settings.schemas import BY_TOPIC, SchemaRules
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
 
@@ -252,3 +254,15 @@ def test_ids_that_were_used_once_are_not_kept_until_the_next_check() -> None:
     assert expiry.due(1, [1, 2, 3], CHECK_INTERVAL_MS, 10) == []
     assert len(expiry._used) == 1
     assert expiry.due(CHECK_INTERVAL_MS, [1, 2, 3], CHECK_INTERVAL_MS, 10) == [1]
+
+
+def test_a_slow_check_lets_no_batch_overtake_a_refused_one(leader: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A verdict on schemas can take longer than the grace period."""
+    leader.partition.configure(TopicConfig(schemas=SchemaRules(("", BY_TOPIC))))
+    monkeypatch.setattr("broker.partition.preparing.Preparation.run", lambda _: setattr(leader.clock, "now", leader.clock.now + 2 * GAP_GRACE_MS))
+    leader.full = True
+    assert error_of(leader, idempotent(0)) is ErrorCode.KAFKA_STORAGE_ERROR
+    leader.full = False
+    assert leader.produce(idempotent(1)).error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert [leader.produce(idempotent(sequence)).base_offset for sequence in (0, 1)] == [0, 1]
+    assert error_of(leader, idempotent(5)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
