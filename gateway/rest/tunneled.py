@@ -48,6 +48,21 @@ class TunneledConsumer(AIOKafkaConsumer):  # type: ignore[misc]
         finally:
             await super().stop()
 
+    async def getmany(self, timeout_ms: int, max_records: int) -> dict[TopicPartition, list[ConsumerRecord]]:
+        """A poll that fails moves no position. aiokafka would drop what it has taken before a record that it cannot unpack."""
+        first = await super().getmany(timeout_ms=timeout_ms, max_records=1)
+        if not first:
+            return {}
+        ((place, records),) = first.items()
+        consumed = self._subscription.subscription.assignment.all_consumed_offsets()
+        try:
+            rest = await super().getmany(timeout_ms=0, max_records=max_records - 1)
+        except Exception:
+            for partition, position in consumed.items():
+                self.seek(partition, records[0].offset if partition == place else position.offset)
+            raise
+        return {place: records + rest.pop(place, []), **rest}
+
     @contextmanager
     def uncommitted(self, records: Sequence[ConsumerRecord]) -> Iterator[None]:
         """Keep records that were just polled out of the commits that aiokafka makes in the background, also before a rebalance."""

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import httpx
 import pytest
-from aiokafka import TopicPartition
+from aiokafka import AIOKafkaConsumer, TopicPartition
 
 from gateway.node import Caller
 from gateway.rest import consumers
@@ -61,3 +61,23 @@ async def test_a_commit_covers_only_returned_records(proxy, monkeypatch, values,
     await client.get(f"{INSTANCE}/records")
     commit()
     assert commits == [0, returned]
+
+
+async def test_a_failed_poll_moves_no_position(proxy, monkeypatch):
+    _, consumer = proxy
+    other = TopicPartition("t", 1)
+    consumer.assign([PLACE, other])
+    consumer.seek(PLACE, 3)
+    consumer.seek(other, 5)
+
+    async def getmany(_, timeout_ms, max_records):
+        consumer.seek(PLACE, 4)
+        if max_records == 1:
+            return {PLACE: [SimpleNamespace(offset=3)]}
+        consumer.seek(other, 9)
+        raise UnicodeError
+
+    monkeypatch.setattr(AIOKafkaConsumer, "getmany", getmany)
+    with pytest.raises(UnicodeError):
+        await consumer.getmany(timeout_ms=0, max_records=100)
+    assert [await consumer.position(one) for one in (PLACE, other)] == [3, 5]
