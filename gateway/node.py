@@ -58,6 +58,10 @@ class Node:
             return OPERATIONS[resource]
         return [Operation(code) for code in self.ask("operations", user=caller.user, host=caller.host, resource=resource, name=name)]
 
+    def is_finalized(self) -> bool:
+        """Whether the upgrade to this release is finalized. Raises Refused."""
+        return bool(self.ask("cluster")["upgrade_finalized"])
+
     def audit(self, caller: Caller, action: str, result: str, **details: Any) -> None:
         """Write to the node's audit log. As there, a failure stops no request."""
         with suppress(Refused):

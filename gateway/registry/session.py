@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import cache
 
 from broker.io import audit
+from broker.metadata.levels import RELEASE_0_3, not_finalized_text
 from broker.security.acls import Operation, Resource
 from gateway.node import Caller, Node
 from gateway.registry.errors import Code, RegistryError
@@ -40,6 +41,19 @@ class Session:
     def candidate(self, state: State, schema: Schema, normalize: bool) -> Candidate:
         """Its checks hold up no other request. They are not repeated after a lost race, or a slow schema would lose every one."""
         return Candidate(state, self.parser, schema, normalize, self._run_once)
+
+    def register(self, schema: Schema, normalize: bool) -> Schema:
+        """The caller checks the user's rights."""
+
+        def plan(state: State) -> tuple[list[Change], Schema]:
+            candidate = self.candidate(state, schema, normalize)
+            changes, stored = candidate.register()
+            if changes and candidate.needs_0_3 and not self._run_once(self._node.is_finalized):
+                feature = "A Protobuf schema that leaves out Confluent's imports, or imports the features of a language,"
+                raise RegistryError(Code.NOT_PERMITTED, not_finalized_text(RELEASE_0_3, feature))
+            return changes, stored
+
+        return self.write(plan)
 
     def check(self, operation: Operation, subject: str | None) -> None:
         if not self.may(operation, subject):

@@ -40,7 +40,7 @@ class Converter:
 
     def register(self, subject: str, form: str, text: str) -> Schema:
         schema = requested_schema(self.registry, Operation.WRITE, subject, {"schema": text, "schemaType": SCHEMA_TYPES[form]})
-        return self.registry.write(lambda state: self.registry.candidate(state, schema, False).register())
+        return self.registry.register(schema, False)
 
     def encode(self, value: Any, form: str, schema_id: int | None = None) -> bytes | None:
         if value is None:

@@ -19,7 +19,7 @@ from gateway.registry.formats import protobuf_data
 from gateway.registry.formats.api import DEPTH_MAX, Parsed
 from gateway.registry.formats.protobuf_compatibility import Comparison
 from gateway.registry.formats.protobuf_text import Printer
-from gateway.registry.formats.protoc import FILE_NAME, Files, built_in, compile_text
+from gateway.registry.formats.protoc import FEATURES, FILE_NAME, Files, built_in, compile_text
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+=*")
 _FILE_NAMES = re.compile(r"""["']([a-z_/]+\.proto)["']""")
@@ -39,7 +39,8 @@ class ProtobufSchema(Parsed):
         try:
             if _BASE64.fullmatch(text.strip()):
                 text = _text_of(text, referenced)
-            self._files: Files = _compiled(text, referenced)
+            files, implied = _compiled(text, referenced)
+            self._files: Files = files
             self._file: FileDescriptorProto = self._files[FILE_NAME]
             self._pool = _pool_of(self._files)
             self.identity = Printer(self._file, self._pool, normalize=False).text()
@@ -47,6 +48,7 @@ class ProtobufSchema(Parsed):
         except (DecodeError, ValueError, TypeError, LookupError) as error:
             raise invalid_schema(f"it is neither a .proto file nor a descriptor in base64 ({error})") from None
         self.text = text
+        self.needs_0_3 = implied or bool(FEATURES & (files.keys() - referenced.keys())) or any(one.needs_0_3 for one in imports.values())
         self._names = dict(_positions(self._file.message_type, (), self._file.package))
 
     def serialized(self) -> str:
@@ -108,16 +110,17 @@ class ProtobufSchema(Parsed):
         return GetMessageClass(self._pool.FindMessageTypeByName(self._names[position]))()
 
 
-def _compiled(text: str, referenced: Files) -> Files:
+def _compiled(text: str, referenced: Files) -> tuple[Files, bool]:
+    """The files, and whether imports had to be added."""
     imported = _FILE_NAMES.findall(text)
     available = _with_built_in(imported, referenced)
     try:
-        return _closure(compile_text(text, available), available)
+        return _closure(compile_text(text, available), available), False
     except RegistryError as error:
         missing = [file for name, file in _IMPLIED.items() if name in str(error) and file not in imported]
         if not missing:
             raise
-    return _compiled(text + "".join(f'\nimport "{file}";' for file in missing), referenced)
+    return _compiled(text + "".join(f'\nimport "{file}";' for file in missing), referenced)[0], True
 
 
 def _text_of(encoded: str, referenced: Files) -> str:

@@ -26,7 +26,7 @@ Files = dict[str, FileDescriptorProto]
 
 _PROGRAM = "import os, sys; from grpc_tools._protoc_compiler import run_main; sys.exit(run_main(list(map(os.fsencode, sys.argv))))"
 _GOOGLE = re.compile(r"google/(?:protobuf|type)/[a-z_]{1,40}\.proto")
-_FEATURES = {f"google/protobuf/{language}_features.proto" for language in ("cpp", "go", "java")}
+FEATURES = {f"google/protobuf/{language}_features.proto" for language in ("cpp", "go", "java")}
 """These have no Python module; protoc comes with their sources."""
 _MAP_ENTRY = re.compile(r"\boption\s+map_entry\s*=\s*true\s*;")
 _MAP_MARK = 536_870_907
@@ -58,7 +58,7 @@ def _load(name: str) -> Files:
     if name in _CONFLUENT:
         file = compile_text(f'syntax = "proto3"; {_CONFLUENT[name]}', _load("google/protobuf/descriptor.proto"))
         file.name = name
-    elif name in _FEATURES:
+    elif name in FEATURES:
         file = compile_text((resources.files("grpc_tools") / "_proto" / name).read_text("utf-8"), _load("google/protobuf/descriptor.proto"))
         file.name = name
     else:

@@ -58,7 +58,7 @@ def list_versions(user: User, name: Subject, page: Page, deleted: bool = False, 
 @routes.post("/subjects/{subject}/versions")
 def register(user: User, name: Subject, body: Body, normalize: bool = False, format: str = "") -> Any:
     schema = requested_schema(user, Operation.WRITE, name, body)
-    return shown(user, user.write(lambda state: user.candidate(state, schema, normalize).register()), format)
+    return shown(user, user.register(schema, normalize), format)
 
 
 @routes.get("/subjects/{subject}/versions/{version}")

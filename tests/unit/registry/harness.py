@@ -48,6 +48,10 @@ class Rights:
 
     def __init__(self, granted):
         self.granted, self.events = granted, []
+        self.finalized = True
+
+    def is_finalized(self):
+        return self.finalized
 
     def audit(self, caller, action, result, **details):
         self.events.append((action, result, json.loads(json.dumps(details)).get("response")))

@@ -1,5 +1,9 @@
 """Schemas as other tools write them, and as other registries have accepted them."""
 
+import json
+
+import pytest
+
 from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema
 from tests.unit.registry.harness import Api, record, text
@@ -9,6 +13,25 @@ from tests.unit.registry.test_formats import P3, parse
 def test_avro_comments_make_no_new_version():
     api, schema = Api(), text(record() | {"doc": "http://a/*b*/"})
     assert api.register("s", f'/* "one */ {schema} // two') == api.register("s", schema) == (1, 1)
+
+
+def test_avro_comments_are_not_stored():
+    api = Api()
+    api.register("s", f"/* 0.2.0 cannot parse this */ {text(record())}")
+    assert json.loads(json.loads(api.topic.records[-1].value)["schema"]) == record()
+
+
+@pytest.mark.parametrize(
+    "schema", [P3 + "message M { confluent.type.Decimal a = 1; }", 'edition = "2023"; import "google/protobuf/java_features.proto"; message M {}']
+)
+def test_what_the_last_release_cannot_parse_waits_for_finalize(schema):
+    api = Api()
+    api.node.finalized = False
+    assert api.register("s", schema, schemaType="PROTOBUF") == 42205 and "kraft-ctl upgrade finalize" in api.message
+    assert not api.topic.records
+    assert api.register("plain", P3 + 'import "confluent/type/decimal.proto"; message N {}', schemaType="PROTOBUF") == (1, 1)
+    api.node.finalized = True
+    assert api.register("s", schema, schemaType="PROTOBUF") == (2, 1)
 
 
 def test_invalid_defaults_can_be_allowed():
