@@ -9,6 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from broker.errors import ErrorCode
 from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 from broker.records.reader import Record
 from client.client import TOPIC_NAMES_VERSION, Client
@@ -23,6 +24,51 @@ TOPICS_MAX = 1_000
 
 Outcome = tuple[int, int] | RestError
 """The partition and offset of a record, or why it was not acknowledged."""
+
+
+class _Delivery:
+    """Finds the outcome of each record of one request."""
+
+    def __init__(self, producer: Producer, topic: MetadataResponseTopic, records: Sequence[Record], partitions: Sequence[int]) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._records = records
+        self._partitions = partitions
+        self.outcomes: list[Outcome] = [RestError(Code.RETRIABLE, "The record was not acknowledged")] * len(records)
+        self._waiting: dict[int, deque[int]] = defaultdict(deque)
+        """The places of the unacknowledged records, by partition."""
+        for place, number in enumerate(partitions):
+            self._waiting[number].append(place)
+
+    def run(self) -> bool:
+        """Whether the first attempt wrote everything.
+
+        A refusal says nothing about the other partitions. So each is sent again alone, with the same sequence numbers, which prevent duplicates.
+        """
+        failure = self._send(range(len(self._records)))
+        if failure is None:
+            return True
+        unfinished = [places for places in self._waiting.values() if places]
+        for places in unfinished:
+            if failure is None or (len(unfinished) > 1 and failure.code not in (Code.RETRIABLE, Code.DENIED)):
+                failure = self._send(list(places))
+            if failure is not None:
+                for place in places:
+                    self.outcomes[place] = failure
+        return False
+
+    def _send(self, places: Sequence[int]) -> RestError | None:
+        self._producer.described = self._topic
+        try:
+            for number, count, first in self._producer.write([self._records[one] for one in places], [self._partitions[one] for one in places]):
+                for offset in range(first, first + count) if first >= 0 else [-1] * count:
+                    self.outcomes[self._waiting[number].popleft()] = number, offset
+        except RefusedError as error:
+            in_doubt = error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER  # the records may be stored in a batch of another size
+            return RestError(Code.RETRIABLE, str(error)) if in_doubt else translate(error)
+        except UnreachableError as error:
+            return translate(error)
+        return None
 
 
 class Writer:
@@ -47,18 +93,13 @@ class Writer:
             for record, number in zip(records, partitions, strict=True)
         ]
         producer = self._producers.pop((topic.topic_id, count), None) or Producer(self.client, name)
-        producer.described = topic
-        offsets: dict[int, deque[int]] = defaultdict(deque)
-        try:
-            for number, written, first in producer.write(records, chosen):
-                offsets[number] += range(first, first + written) if first >= 0 else [-1] * written
-        except (RefusedError, UnreachableError) as error:  # the producer is dropped, because its sequence numbers are in doubt
-            failure = translate(error)
-            return [(number, offsets[number].popleft()) if offsets[number] else failure for number in chosen]
+        delivery = _Delivery(producer, topic, records, chosen)
+        if not delivery.run():  # the producer is dropped, because its sequence numbers are in doubt
+            return delivery.outcomes
         self._producers[topic.topic_id, count] = producer
         if len(self._producers) > TOPICS_MAX:
             del self._producers[next(iter(self._producers))]
-        return [(number, offsets[number].popleft()) for number in chosen]
+        return delivery.outcomes
 
     def _describe(self, name: str) -> MetadataResponseTopic:
         """Creates the topic where a Kafka producer would."""
