@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from gateway.loop import TunnelHost
 from gateway.rest.bodies import Int32
-from gateway.rest.errors import Code, RestError
+from gateway.rest.errors import Code, RestError, translate
 from gateway.rest.tunneled import TunneledConsumer, first_offsets
 
 log = logging.getLogger("chronik_server")
@@ -105,7 +105,7 @@ class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
 class Instances:
     def __init__(self) -> None:
         self._all: dict[Name, Instance] = {}
-        self._expiring: set[asyncio.Task[None]] = set()
+        self._expiring: set[asyncio.Task[RestError | None]] = set()
 
     async def create(self, name: Name, host: TunnelHost, settings: Settings) -> None:
         if name in self._all:
@@ -140,17 +140,22 @@ class Instances:
 
     async def delete(self, name: Name) -> None:
         async with self.using(name):
-            await asyncio.shield(self._expire(name))
+            if failure := await asyncio.shield(self._expire(name)):
+                raise failure
 
-    def _expire(self, name: Name) -> asyncio.Task[None]:
+    def _expire(self, name: Name) -> asyncio.Task[RestError | None]:
         task = asyncio.ensure_future(_stop(name, self._all.pop(name)))
         self._expiring.add(task)
         task.add_done_callback(self._expiring.discard)
         return task
 
 
-async def _stop(name: Name, instance: Instance) -> None:
+async def _stop(name: Name, instance: Instance) -> RestError | None:
+    """Returns why the last commit failed."""
     try:
         await instance.consumer.stop()
     except (KafkaError, TimeoutError) as error:
         log.warning("consumer instance %r of group %r has ended without its last commit: %r", name.instance, name.group, error)
+        cause = translate(error)
+        return RestError(cause.code, f"The instance is deleted, but its last commit failed, so the group may get records again: {cause}")
+    return None
