@@ -1,5 +1,6 @@
 """The consumers of the REST proxy, with aiokafka's own state of positions and no broker."""
 
+import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -8,7 +9,7 @@ import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
 
 from gateway.node import Caller
-from gateway.rest import consumers
+from gateway.rest import consumers, instances
 from gateway.rest.app import create_app
 from gateway.rest.tunneled import TunneledConsumer
 
@@ -81,3 +82,24 @@ async def test_a_failed_poll_moves_no_position(proxy, monkeypatch):
     with pytest.raises(UnicodeError):
         await consumer.getmany(timeout_ms=0, max_records=100)
     assert [await consumer.position(one) for one in (PLACE, other)] == [3, 5]
+
+
+async def test_a_deletion_makes_room_below_the_limit(proxy):
+    client, _ = proxy
+    statuses = [(await client.post("/consumers/g", json={})).status_code for _ in range(instances.INSTANCES_MAX)]
+    assert statuses == [200] * (instances.INSTANCES_MAX - 1) + [429]
+    await client.delete(INSTANCE)
+    assert [(await client.post("/consumers/g", json={})).status_code for _ in range(2)] == [200, 429]
+
+
+async def test_an_instance_expires_only_while_it_is_idle(proxy, monkeypatch):
+    client, consumer = proxy
+    stopped = asyncio.Event()
+    consumer.stop = AsyncMock(side_effect=stopped.set)
+    consumer.getmany = lambda **_: asyncio.sleep(0.1, {})
+    monkeypatch.setattr(instances, "IDLE_S", 0.05)
+    polls = await asyncio.gather(*(client.get(f"{INSTANCE}/records") for _ in range(3)))
+    assert [one.json() for one in polls] == [[], [], []]
+    await asyncio.wait_for(stopped.wait(), 30)
+    assert (await client.get(f"{INSTANCE}/records")).json()["error_code"] == 40403
+    assert (await client.post("/consumers/g", json={"name": "one"})).status_code == 200
