@@ -26,7 +26,7 @@ from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.serving.long_responses import respond_if_short
-from broker.serving.offline import offline_brokers, unreachable_brokers
+from broker.serving.offline import needs_all_brokers, offline_brokers, unreachable_brokers
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
@@ -76,7 +76,7 @@ class MetadataHandler:
         close_if_cut_off(self._services.broker, request)
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
-        unreachable = unreachable_brokers(self._services.broker)
+        unreachable = frozenset[int]() if needs_all_brokers(connection.software[0]) else unreachable_brokers(self._services.broker)
         key = (request.api_version, connection.local_host, connection.local_port, rights, unreachable, bytes(request.buffer[request.position :]))
         answer = self._cached(key)
         if answer is not None:
@@ -207,7 +207,7 @@ class MetadataHandler:
         services = self._services
         version = request.api_version
         topics = TopicsWriter(version)
-        offline = offline_brokers(services.broker)
+        offline = () if needs_all_brokers(request.connection.software[0]) else offline_brokers(services.broker)
         listed = {node: broker for node, broker in services.brokers(request).items() if node not in offline}
         online = frozenset(listed)
         found: Iterable[TopicImage | _Refused]

@@ -242,3 +242,12 @@ async def test_many_requests_that_waited_for_leaders_are_answered_in_several_tur
         world.clock.advance(1)
         await asyncio.sleep(0)
     assert all(len(client.answers()) == 1 for client in clients)
+
+
+def test_librdkafka_keeps_seeing_a_dead_broker(world):
+    world.broker.leaders.led_by = {}.get
+    world.broker.administration.running = frozenset({1})
+    for software, listed in (("kafka-python", [1]), ("librdkafka", [1, 2]), ("confluent-kafka-python", [1, 2]), ("apache-kafka-java", [1])):
+        client = world.client()
+        client.connection.software = software, "2.16.0"
+        assert [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers] == listed
