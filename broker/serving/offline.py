@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from broker.serving.broker import Broker
+from broker.settings.broker import REPLICA_SELECTOR
 
 
 def unreachable_brokers(broker: Broker) -> frozenset[int]:
@@ -15,6 +16,11 @@ def offline_brokers(broker: Broker) -> frozenset[int]:
     return frozenset(node for node in unreachable_brokers(broker) if not broker.leaders.led_by(node))
 
 
-def needs_all_brokers(software: str) -> bool:
-    """librdkafka fails its pending requests to a broker that Metadata leaves out, and finds the other replicas without that help."""
-    return software.startswith(("librdkafka", "confluent-kafka"))
+def needs_all_brokers(broker: Broker, software: str) -> bool:
+    """Some clients fail their requests to a broker that Metadata leaves out, so it does that only for those that would stay with the broker.
+
+    Java's share consumer stays with a dead leader. Clients other than librdkafka stay with a dead nearest replica.
+    """
+    if software == "apache-kafka-java":
+        return False
+    return software.startswith(("librdkafka", "confluent-kafka")) or not broker.settings.get(REPLICA_SELECTOR)

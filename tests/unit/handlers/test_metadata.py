@@ -244,10 +244,12 @@ async def test_many_requests_that_waited_for_leaders_are_answered_in_several_tur
     assert all(len(client.answers()) == 1 for client in clients)
 
 
-def test_librdkafka_keeps_seeing_a_dead_broker(world):
+@pytest.mark.parametrize(("selector", "others"), [("", [1, 2]), ("RackAwareReplicaSelector", [1])])
+def test_a_dead_broker_is_hidden_only_from_clients_that_would_stay_with_it(world, selector, others):
+    world.broker.settings = {**world.broker.settings, "replica.selector.class": selector}
     world.broker.leaders.led_by = {}.get
     world.broker.administration.running = frozenset({1})
-    for software, listed in (("kafka-python", [1]), ("librdkafka", [1, 2]), ("confluent-kafka-python", [1, 2]), ("apache-kafka-java", [1])):
+    for software, listed in (("kafka-python", others), ("librdkafka", [1, 2]), ("confluent-kafka-python", [1, 2]), ("apache-kafka-java", [1])):
         client = world.client()
         client.connection.software = software, "2.16.0"
         assert [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers] == listed

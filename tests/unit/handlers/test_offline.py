@@ -1,4 +1,4 @@
-"""Responses name the brokers that are down as offline, for every client."""
+"""Responses name the brokers that are down as offline."""
 
 from types import SimpleNamespace
 
@@ -11,6 +11,7 @@ from tests.unit.handlers.fakes import World
 
 
 def check_responses(client, online, offline):
+    client.connection.software = "apache-kafka-java", "4.4.0"
     metadata = client.call(MetadataRequest(topics=None), MetadataResponse, 13)
     assert [one.node_id for one in metadata.brokers] == online
     assert [one.broker_id for one in client.call(DescribeClusterRequest(), DescribeClusterResponse, 2).brokers] == online
