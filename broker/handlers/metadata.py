@@ -76,9 +76,7 @@ class MetadataHandler:
         close_if_cut_off(self._services.broker, request)
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
-        unreachable = (
-            frozenset[int]() if needs_all_brokers(self._services.broker, connection.software[0]) else unreachable_brokers(self._services.broker)
-        )
+        unreachable = frozenset[int]() if needs_all_brokers(self._services.broker, request) else unreachable_brokers(self._services.broker)
         key = (request.api_version, connection.local_host, connection.local_port, rights, unreachable, bytes(request.buffer[request.position :]))
         answer = self._cached(key)
         if answer is not None:
@@ -209,7 +207,7 @@ class MetadataHandler:
         services = self._services
         version = request.api_version
         topics = TopicsWriter(version)
-        offline = () if needs_all_brokers(services.broker, request.connection.software[0]) else offline_brokers(services.broker)
+        offline = () if needs_all_brokers(services.broker, request) else offline_brokers(services.broker)
         listed = {node: broker for node, broker in services.brokers(request).items() if node not in offline}
         online = frozenset(listed)
         found: Iterable[TopicImage | _Refused]
