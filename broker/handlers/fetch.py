@@ -19,7 +19,7 @@ from broker.errors import ErrorCode
 from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
 from broker.network.request import Request
-from broker.partition.api import CHUNKS_MAX, Partition, ReadResult
+from broker.partition.api import CHUNKS_MAX, SLOW, Partition, ReadResult
 from broker.protocol._generated.fetch import FetchableTopicResponse, FetchResponse, PartitionData
 from broker.protocol._generated.fetch import FetchRequest as FetchMessage
 from broker.protocol.errors import ProtocolError
@@ -338,6 +338,8 @@ class _PendingFetch:
     def _take(self, place: int, result: ReadResult) -> None:
         if self._results[place] is not None:
             return
+        if result.error is SLOW:
+            result = result._replace(error=ErrorCode.NONE)
         pinned = _pinned_bytes(result) if result.size else 0
         if pinned > COPIED_BYTES and (result.size <= COPIED_BYTES or (self._allowed == GRANTED_BYTES and result.size < pinned)):
             result, pinned = result._replace(chunks=(b"".join(result.chunks),)), 0

@@ -14,7 +14,7 @@ from broker.errors import KafkaError
 from broker.metadata.mirrors import Handover
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.source import EARLIEST, LATEST, Source, leaders_of
-from broker.partition.api import ReadResult
+from broker.partition.api import SLOW, ReadResult
 from broker.partition.partition import Partition
 from broker.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC_POSITION
 from broker.records.reader import Record, RecordError, read_batch
@@ -64,9 +64,12 @@ async def compare(source: Source, partition: Partition, offset: int, clock: Cloc
 
 
 async def read_own(partition: Partition, offset: int, committed: bool = False) -> ReadResult:
-    future: asyncio.Future[ReadResult] = asyncio.get_running_loop().create_future()
-    partition.read(offset, READ_BYTES, -1, committed, True, future.set_result)
-    found = await asyncio.shield(future)
+    while True:
+        future: asyncio.Future[ReadResult] = asyncio.get_running_loop().create_future()
+        partition.read(offset, READ_BYTES, -1, committed, True, future.set_result)
+        if (found := await asyncio.shield(future)).error is not SLOW:
+            break
+        await asyncio.sleep(0.1)  # a download that hangs ends with another error
     if found.error:
         raise KafkaError(found.error, f"the copy cannot be read at offset {offset}: {found.error.name}")
     return found

@@ -38,6 +38,8 @@ class AppendResult(msgspec.Struct, frozen=True):
 
 CHUNKS_MAX = READ_ENTRIES_MAX
 """A read, and a whole Fetch response, ends after about this many buffers. Each takes microseconds to send and 200 bytes, however small it is."""
+SLOW = ErrorCode.REQUEST_TIMED_OUT
+"""The error of a read whose records are still on their way from the bucket. The result has its offsets. Clients get no error, but no records."""
 
 
 class ReadResult(NamedTuple):

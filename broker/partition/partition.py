@@ -622,7 +622,7 @@ class Partition:
         if which in (EARLIEST, EARLIEST_LOCAL):
             return marks.log_start_offset if which == EARLIEST else marks.local_start_offset
         end = marks.tier.end_offset
-        return end - 1 if which == LATEST_TIERED or not end else max(end, marks.log_start_offset)
+        return end - 1 if which == LATEST_TIERED or not (end or self.config.tiered) else max(end, marks.log_start_offset)
 
     def _search_disk(self, timestamp_ms: int, read_committed: bool, done: Callable[[ErrorCode, int, int, int], None]) -> None:
         if not self._group.serving:

@@ -10,15 +10,15 @@ are the same in both cases. Results are views; nothing is copied.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from operator import itemgetter
 
 from broker.errors import ErrorCode
-from broker.partition.api import CHUNKS_MAX, ReadResult
+from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
 from broker.partition.appending import Appender
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.disk_reads import DiskReads
 from broker.partition.producers import ProducerTable
 from broker.partition.tier_state import Block
-from broker.partition.transactions import AbortedIndex
 from broker.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
 from broker.records.builder import gap_batch
 from wal.entry import RANGE, Buffer, Entry, EntryKind, GroupId
@@ -202,24 +202,24 @@ class Reader:
     def _read_remote(self, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
         offset, term = wanted[0], self._appender.group.term
 
-        def finish(block: Block | None) -> None:
+        def finish(blocks: Sequence[Block] | ErrorCode) -> None:
             if self.fenced(term) is not ErrorCode.NONE:
                 done(self._result(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             elif offset < self._marks.log_start_offset:
                 done(self._result(ErrorCode.OFFSET_OUT_OF_RANGE))
-            elif block is None:
-                done(self._result(ErrorCode.KAFKA_STORAGE_ERROR))
+            elif isinstance(blocks, ErrorCode):
+                done(self._result(ErrorCode.NONE)._replace(error=SLOW) if blocks is SLOW else self._result(blocks))
             else:
-                result, reached = self._gather((block.entry,), wanted, block.aborted)
-                if result.size:
-                    done(result)
-                else:
+                result, reached = self._gather([block.entry for block in blocks], wanted)
+                if not result.size:
                     self._found_nothing(result, reached, wanted, done)
+                else:
+                    done(result._replace(aborted_transactions=_aborted(blocks, offset, reached)) if wanted[2] else result)
 
         if self._remote is None:
-            finish(None)
+            finish(ErrorCode.KAFKA_STORAGE_ERROR)
         else:
-            self._remote.read(self._marks.tier.spans, offset, finish)
+            self._remote.read(self._marks.tier, offset, max(wanted[1], 1), finish)
 
     def _found_nothing(self, result: ReadResult, reached: int, wanted: Wanted, done: Callable[[ReadResult], None]) -> None:
         """Respond after a read without batches. If compaction has removed everything up to `reached`, go on there. If nothing follows soon, return a
@@ -236,14 +236,13 @@ class Reader:
             bridge = gap_batch(max(offset, reached - 0x7FFFFFFF), reached - 1)
             done(result._replace(chunks=(bridge,), size=len(bridge)))
 
-    def _gather(self, entries: Sequence[Entry], wanted: Wanted, remote: AbortedIndex | None = None) -> tuple[ReadResult, int]:
+    def _gather(self, entries: Sequence[Entry], wanted: Wanted) -> tuple[ReadResult, int]:
         """Return the part of `entries` that may be returned, and the offset after it."""
         offset, max_bytes, read_committed, min_one, _, _ = wanted
         marks, stable = self._marks, self.last_stable_offset
         end = stable if read_committed else marks.high_watermark
         chunks, size, reached = gather(entries, offset, end, max_bytes, min_one, self.cursors)
-        index = self._producers.transactions.aborted if remote is None else remote
-        aborted = index.overlapping(offset, reached) if read_committed and size else ()
+        aborted = self._producers.transactions.aborted.overlapping(offset, reached) if read_committed and size else ()
         return ReadResult(ErrorCode.NONE, chunks, size, marks.high_watermark, stable, marks.log_start_offset, aborted), reached
 
     def _result(self, error: ErrorCode) -> ReadResult:
@@ -252,6 +251,12 @@ class Reader:
             return ReadResult(error)
         marks = self._marks
         return ReadResult(error, (), 0, marks.high_watermark, self.last_stable_offset, marks.log_start_offset)
+
+
+def _aborted(blocks: Sequence[Block], start_offset: int, end_offset: int) -> list[tuple[int, int]]:
+    """Like `AbortedIndex.overlapping`. A transaction that spans blocks is in each of them."""
+    found = {one for block in blocks if len(block.aborted) for one in block.aborted.overlapping(start_offset, end_offset)}
+    return sorted(found, key=itemgetter(1))
 
 
 def gather(entries: Sequence[Entry], offset: int, end_offset: int, max_bytes: int, min_one: bool, cursors: Cursors) -> tuple[list[Buffer], int, int]:

@@ -60,9 +60,12 @@ class Block(NamedTuple):
     aborted: AbortedIndex
 
 
+Blocks = Callable[[Sequence[Block] | ErrorCode], None]
+
+
 class RemoteReads(Protocol):
-    def read(self, spans: Sequence[Span], offset: int, done: Callable[[Block | None], None]) -> None:
-        """Get the block with `offset`. None means that the bucket has failed or is slow."""
+    def read(self, tier: TierState, offset: int, max_bytes: int, done: Blocks) -> None:
+        """Get the block with `offset`, and those after it that are at hand. The errors are `SLOW` and KAFKA_STORAGE_ERROR."""
 
     def search(self, spans: Sequence[Span], start: int, end: int, timestamp_ms: int, done: Callable[[ErrorCode, int, int, int], None]) -> None:
         """Answer ListOffsets for the offsets from `start` to before `end`. A negative timestamp asks for the largest one."""

@@ -32,7 +32,7 @@ class Loads:
         then_ms, ends = self._samples[0]
         found = {}
         for group, partition in self._partitions.items():
-            records, stored = partition.log_end_offset - ends.get(group, 0), partition.log_end_offset - partition.log_start_offset
+            records, stored = partition.log_end_offset - ends.get(group, 0), partition.log_end_offset - partition.local_start_offset
             written = records * partition.group.log.size_bytes // stored if records > 0 and stored > 0 else 0
             found[bytes(group)] = 1000 * written // max(1000, now_ms - then_ms)
         return found

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.errors import ErrorCode, KafkaError
-from broker.partition.api import Partition, ReadResult
+from broker.partition.api import SLOW, Partition, ReadResult
 from broker.partition.runs import Run
 from broker.records.batch import HEADER_BYTES
 from broker.records.compression import CompressionError, decompress
@@ -126,6 +126,8 @@ class Loader:
         def done(result: ReadResult) -> None:
             if result.size and not self._closed:
                 then(Window(offset, result))
+            elif result.error is SLOW:
+                self._context.clock.call_later(100, self._end)
             else:  # out of range: the records were deleted meanwhile, and the next attempt skips them
                 self._end(ErrorCode.NONE if result.error == ErrorCode.OFFSET_OUT_OF_RANGE else result.error)
 

@@ -10,17 +10,18 @@ from broker.partition.retention import entries_bytes, expired
 from broker.partition.tier_state import Span, TierState
 from broker.tiering.objects import parse_name
 from broker.tiering.store import Store
+from wal.api import SegmentSummary
 
 NEVER_MS = 1 << 62
 
 
-def uploadable(partition: Partition) -> int:
+def uploadable(partition: Partition, segments: Sequence[SegmentSummary]) -> int:
     """The end of the last sealed segment in which all transactions have ended."""
     stable = partition.last_stable_offset
-    return max((one.end_offset for one in partition.segments()[:-1] if one.end_offset <= stable), default=0)
+    return max((one.end_offset for one in segments[:-1] if one.end_offset <= stable), default=0)
 
 
-def releasable(partition: Partition, now_ms: int, disk_short: bool) -> int:
+def releasable(partition: Partition, segments: Sequence[SegmentSummary], now_ms: int, disk_short: bool) -> int:
     """The offset below which records may leave the disks. Unfinished jobs of queues stay while there is room."""
     config, uploaded = partition.config, partition.tier.end_offset
     if disk_short:
@@ -28,7 +29,7 @@ def releasable(partition: Partition, now_ms: int, disk_short: bool) -> int:
     if (unfinished := partition.shares.first_unfinished()) is not None:
         uploaded = min(uploaded, unfinished)
     local = replace(config, retention_ms=config.local_retention_ms, retention_bytes=config.local_retention_bytes)
-    found = expired(partition.segments(), partition.local_start_offset, uploaded, local, now_ms)
+    found = expired(segments, partition.local_start_offset, uploaded, local, now_ms)
     return found.offset if found else 0
 
 
@@ -64,8 +65,8 @@ async def expired_offset(store: Store, partition: Partition, now_ms: int) -> tup
     return offset, NEVER_MS
 
 
-async def garbage(store: Store, names: Sequence[str], tier: TierState, log_start_offset: int, deleted_offset: int) -> list[str]:
-    """Return the objects below `deleted_offset`, and those of failed uploads, which overlap the ones that took their place.
+async def orphans(store: Store, names: Sequence[str], tier: TierState, log_start_offset: int) -> list[str]:
+    """Return the objects of failed uploads, which overlap the ones that took their place.
 
     `tier` may be outdated. Every later command adds only objects that end after its end, and these are left alone.
     """
@@ -76,6 +77,6 @@ async def garbage(store: Store, names: Sequence[str], tier: TierState, log_start
         overlaps = (level, first) < reached or (at + 1 < len(ours) and ours[at + 1][:2] < (level, end))
         reached = max(reached, (level, end))
         suspect = overlaps and log_start_offset < end <= tier.end_offset
-        if end <= deleted_offset or (suspect and all(span.name != name for span in await store.path(tier.spans, end - 1))):
+        if suspect and all(span.name != name for span in await store.path(tier.spans, end - 1)):
             found.append(name)
     return found

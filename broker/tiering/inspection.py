@@ -50,13 +50,14 @@ def rows(tiering: Tiering) -> Iterator[dict[str, Any]]:
                 ),
                 "pending_bytes": sum(one.size_bytes for one in segments[:-1] if one.end_offset > pending),
                 "paused": tiering.obstacle(partition.config),
-                "error": tiering.failures.get(group, ""),
+                "error": tiering.problem_of(group),
             }
 
 
 def tier_families(tiering: Tiering) -> Iterator[Family]:
     yield counter("chronik_remote_written_bytes_total", "Bytes of tiered topics written to the bucket.", tiering.store.written_bytes)
     yield counter("chronik_remote_read_bytes_total", "Bytes of tiered topics read from the bucket.", tiering.store.read_bytes)
+    yield counter("chronik_remote_requests_total", "Requests to the bucket for tiered topics.", tiering.store.requests)
     found = list(rows(tiering))
     for name, field, text in (
         ("chronik_remote_bytes", "remote_bytes", "Estimated bytes of records in the bucket (reported by leaders)."),

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from broker.partition.partition import Partition
-from broker.partition.tier_state import TierState
-from broker.tiering.expiry import expired_offset, garbage
-from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records
+from broker.partition.tier_state import Span, TierState
+from broker.tiering.expiry import expired_offset, orphans
+from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records, parse_name
 from broker.tiering.store import Store
 from wal.entry import Entry
 from wal.errors import check
@@ -22,6 +22,10 @@ ENTRY_BYTES = 400
 """The memory of an entry without its payload."""
 FANOUT = 16
 COMMIT_POLLS = 500
+VERSIONS_PER_FOLDER = 500
+"""Objects are spread over numbered folders, so that no step lists all objects of a partition."""
+DELETES_MAX = 64
+"""Of one step, so that uploads go on while much is deleted."""
 
 
 class Interrupted(Exception):
@@ -34,9 +38,14 @@ class TierLeader:
     def __init__(self, partition: Partition, store: Store, folder: str, new_id: Callable[[], bytes]) -> None:
         self.partition, self.term = partition, partition.leader_epoch
         self._store, self._folder, self._new_id = store, folder, new_id
+        self._committing = asyncio.Lock()  # a release does not wait for the requests of an upload
+        self._oldest_folder = ""  # a directory keeps the empty ones before it
         self.may_have_orphans = True
+        self.checked_folder = self.folder_number
+        self.releasing = False
+        self.backlog: tuple[int, int] | None = None  # a time, and the offset up to which records were waiting then
         self.retry_ms = 0
-        self.next_expiry_ms = 0
+        self.next_expiry: tuple[int, object] = 0, None  # the time, unless these settings change before it
         self._expiry: tuple[object, int, int] = None, 0, 0
         self.next_sweep: tuple[int, int] | None = None  # the time, and the log start when it was planned
 
@@ -44,8 +53,23 @@ class TierLeader:
     def leads(self) -> bool:
         return self.partition.leader_epoch == self.term and self.partition.group.serving
 
-    async def _commit(self, before: TierState, **changes: Any) -> None:
-        partition, state = self.partition, replace(before, version=before.version + 1, **changes)
+    @property
+    def folder_number(self) -> int:
+        return self.partition.tier.version // VERSIONS_PER_FOLDER
+
+    def _folder_at(self, number: int) -> str:
+        return f"{self._folder}/{number:08}"
+
+    async def _commit_spans(self, before: TierState, spans: Sequence[Span], **changes: Any) -> None:
+        """`spans` were derived from `before`. A command that we have given up on may have acted since."""
+        async with self._committing:
+            if self.partition.tier.spans != before.spans:
+                raise Interrupted("the objects have changed meanwhile")
+            await self._commit(spans=tuple(spans), **changes)
+
+    async def _commit(self, **changes: Any) -> None:
+        partition, before = self.partition, self.partition.tier
+        state = replace(before, version=before.version + 1, **changes)
         if self.leads:
             partition.propose_tier(state)
         for _ in range(COMMIT_POLLS):
@@ -88,25 +112,27 @@ class TierLeader:
         if not entries or not self.leads or partition.compactions != count:
             raise Interrupted("the log has changed while it was read")
         aborted = partition.producers.transactions.aborted.part(start, end)
-        name = object_name(self._folder, start, end, 1, self._new_id())
+        folder = self._folder_at(self.folder_number)
+        name = object_name(folder, start, end, 1, self._new_id())
         span, data = await store.on_thread(partial(pack_records, entries, start, end, aborted, store.url, name, now_ms))
         await store.put(name, data)
         spans = [*(one for one in before.spans if one.end_offset > partition.log_start_offset), span]
         while len(spans) >= FANOUT and spans[-FANOUT].level == span.level:
-            name = object_name(self._folder, spans[-FANOUT].first_offset, end, span.level + 1, self._new_id())
+            name = object_name(folder, spans[-FANOUT].first_offset, end, span.level + 1, self._new_id())
             span, data = pack_index(spans[-FANOUT:], store.url, name)
             await store.put(name, data)
             spans[-FANOUT:] = [span]
-        await self._commit(before, end_offset=end, spans=tuple(spans))
+        await self._commit_spans(before, spans, end_offset=end)
 
     async def release(self, offset: int) -> None:
         """Let all replicas delete their files below `offset`."""
         partition = self.partition
-        if offset > partition.local_start_offset:
-            check(offset <= partition.tier.end_offset, "records must be uploaded before they leave the disks")
-            epochs = [one for one in partition.epochs() if one[1] <= offset]
-            deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
-            await self._commit(partition.tier, local_start_offset=offset, epochs=tuple(epochs[deleted:]))
+        async with self._committing:
+            if offset > partition.local_start_offset:
+                check(offset <= partition.tier.end_offset, "records must be uploaded before they leave the disks")
+                epochs = [one for one in partition.epochs() if one[1] <= offset]
+                deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
+                await self._commit(local_start_offset=offset, epochs=tuple(epochs[deleted:]))
 
     async def expired_offset(self, now_ms: int) -> int:
         """The result is remembered, so that an idle partition causes no requests after its indexes have left the cache."""
@@ -117,11 +143,27 @@ class TierLeader:
             self._expiry = inputs, offset, until_ms
         return self._expiry[1]
 
-    async def sweep(self, offset: int) -> None:
-        """Delete the objects below `offset`, which is not above the log start, and orphans."""
-        store, tier, start = self._store, self.partition.tier, self.partition.log_start_offset
-        names = await store.call(lambda bucket: [one.name for one in bucket.list(self._folder)])
-        if unneeded := await garbage(store, names, tier, start, offset):
-            await store.call(lambda bucket: bucket.delete(unneeded))
+    async def delete_orphans(self) -> None:
+        """Only the last two folders can have any, because this also runs when a folder is full."""
+        store, tier, start, last = self._store, self.partition.tier, self.partition.log_start_offset, self.folder_number
+        names = [name for number in range(max(last - 1, 0), last + 1) for name in await store.names(self._folder_at(number))]
+        await store.delete(await orphans(store, names, tier, start))
+        self.may_have_orphans, self.checked_folder = False, last
+
+    async def sweep(self, offset: int) -> bool:
+        """Delete some objects below `offset`, which is not above the log start. Return whether none is left."""
+        store, tier, all_gone = self._store, self.partition.tier, True
+        for folder in [one for one in await store.folders(self._folder) if one >= self._oldest_folder]:
+            if all_gone:
+                self._oldest_folder = folder
+            ends = {name: parsed[2] for name in await store.names(folder) if (parsed := parse_name(name))}
+            old = [name for name, end in ends.items() if end <= offset]
+            await store.delete(old[:DELETES_MAX])
+            if len(old) > DELETES_MAX:
+                return False
+            if ends and not old:
+                break
+            all_gone &= len(old) == len(ends)
         if offset > tier.swept_offset:
-            await self._commit(tier, swept_offset=offset, spans=tuple(one for one in tier.spans if one.end_offset > offset))
+            await self._commit_spans(tier, [one for one in tier.spans if one.end_offset > offset], swept_offset=offset)
+        return True

@@ -4,85 +4,118 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
+from itertools import islice
 
 from broker.errors import ErrorCode
 from broker.io.tasks import Tasks
+from broker.partition.api import SLOW
 from broker.partition.lookup import Answer, Found, Newest, Wanted, search
-from broker.partition.tier_state import Block, Span
+from broker.partition.tier_state import Block, Blocks, Span, TierState
 from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from broker.remote.bucket import BucketError
-from broker.tiering.objects import BLOCK_BYTES, unpack_block
+from broker.tiering.objects import unpack_block
 from broker.tiering.store import Store
 from raft.api import Clock
 from wal.troubles import Trouble, Troubles
 
 UNREADABLE = Trouble("remote_unreadable", "check the bucket and run kraft-ctl remote verify (docs/guides/tiered-storage.md)")
-PATIENCE_MS = 1_000
+PATIENCE_MS = 500
 """A fetch waits this long for a block, because its other partitions wait with it. The download goes on."""
-SEARCH_TIMEOUT_S = 10
-AHEAD_BLOCKS = 12
+RETRY_MS = 1_000
+SEARCH_TIMEOUT_S = 20
+AHEAD_BYTES = 24 << 20
+BLOCKS_MAX = 256
+"""Of one result, and of those that are read ahead."""
+ACTIVE_MS = 10_000
+_Key = tuple[str, int]
 
 
 class Reads:
-    """Implements `RemoteReads`. `_waiting` has the readers of each running read, or None once it is overdue."""
+    """Implements `RemoteReads`. `_waiting` has the readers of each running read, or their answer once it is overdue or has failed.
+
+    `_stalled`: a read is overdue, and none has ended since. No reader waits then, because a fetch would wait again for each of its partitions.
+    """
 
     def __init__(self, store: Store, clock: Clock, tasks: Tasks, troubles: Troubles) -> None:
         self._store, self._clock, self._tasks, self._troubles = store, clock, tasks, troubles
-        self._waiting: dict[tuple[str, int], list[Callable[[Block | None], None]] | None] = {}
+        self._waiting: dict[_Key, list[tuple[int, Blocks]] | ErrorCode] = {}
         self._active: dict[str, int] = {}  # the time of each partition's last read, oldest first
+        self._stalled = False
 
-    def read(self, spans: Sequence[Span], offset: int, done: Callable[[Block | None], None]) -> None:
-        key = spans[0].name.rpartition("/")[0], offset
-        if key not in self._waiting:
-            self._waiting[key] = [done]
-            self._tasks.spawn(self._read(spans, key))
-        elif (waiting := self._waiting[key]) is None:
-            done(None)
+    def read(self, tier: TierState, offset: int, max_bytes: int, done: Blocks) -> None:
+        key = tier.spans[0].name, offset
+        blocks = self._cached(tier, offset, max_bytes)
+        if not blocks and key not in self._waiting:
+            self._waiting[key] = SLOW if self._stalled else []
+            self._tasks.spawn(self._read(tier, key))
+        if blocks:
+            self._read_ahead(tier, offset, max_bytes)
+            done(blocks)
+        elif isinstance(waiting := self._waiting[key], ErrorCode):
+            done(waiting)
         else:
-            waiting.append(done)
+            self._read_ahead(tier, offset, max_bytes)
+            waiting.append((max_bytes, done))
 
-    def _answer(self, key: tuple[str, int], block: Block | None) -> None:
-        waiting, self._waiting[key] = self._waiting[key], None
-        for done in waiting or ():
-            self._clock.call_soon(partial(done, block))
+    def _cached(self, tier: TierState, offset: int, max_bytes: int) -> list[Block]:
+        """The blocks from `offset` on that are at hand. One that begins before it does not count, because little of it may be left."""
+        found: list[Block] = []
+        for span in islice(self._store.walk(tier.spans, offset), BLOCKS_MAX):
+            if max_bytes <= 0 or span.level or span.first_offset > offset or (data := self._store.cached(span)) is None:
+                break
+            found.append(unpack_block(span, data))
+            max_bytes -= span.size_bytes if span.first_offset == offset else 1
+            offset = span.end_offset
+        return found
 
-    async def _read(self, spans: Sequence[Span], key: tuple[str, int]) -> None:
-        timer = asyncio.get_running_loop().call_later(PATIENCE_MS / 1000, self._answer, key, None)
-        block = None
+    def _answer(self, key: _Key, later: ErrorCode, found: Callable[[int], Sequence[Block]] | None = None) -> None:
+        waiting, self._waiting[key] = self._waiting[key], later
+        for max_bytes, done in waiting if isinstance(waiting, list) else ():
+            self._clock.call_soon(partial(done, found(max_bytes) if found else later))
+
+    def _give_up(self, key: _Key) -> None:
+        self._stalled = True
+        self._answer(key, SLOW)
+
+    async def _read(self, tier: TierState, key: _Key) -> None:
+        timer = asyncio.get_running_loop().call_later(PATIENCE_MS / 1000, self._give_up, key)
         try:
-            span = (await self._store.path(spans, key[1]))[-1]
-            if key[1] == span.first_offset:  # a reader that only seeks rarely hits the start of a block
-                self._tasks.spawn(self._read_ahead(spans, span.end_offset, self._share_bytes(key[0])))
-            block = unpack_block(span, await self._store.load(span))
+            try:
+                span = (await self._store.path(tier.spans, key[1]))[-1]
+                block = unpack_block(span, await self._store.load(span))
+            finally:
+                timer.cancel()
+            self._stalled = False
+            self._answer(key, SLOW, lambda max_bytes: self._cached(tier, key[1], max_bytes) or [block])
         except BucketError as error:
             self._troubles.report(UNREADABLE, str(error))
-            self._answer(key, None)
-            await asyncio.sleep(PATIENCE_MS / 1000)  # clients retry at once, and requests cost money
+            self._answer(key, ErrorCode.KAFKA_STORAGE_ERROR)
+            await asyncio.sleep(RETRY_MS / 1000)  # clients retry at once, and requests cost money
         finally:
-            timer.cancel()
-            self._answer(key, block)
+            self._answer(key, ErrorCode.KAFKA_STORAGE_ERROR)
             del self._waiting[key]
 
-    def _share_bytes(self, folder: str) -> int:
-        """The partitions that are being read share half of the cache, so that no block is dropped before it is used."""
+    def _share_bytes(self, partition: str) -> int:
+        """The partitions that are being read share half of the cache, so that no block is dropped before it is used. A single read gets nothing."""
         now_ms, active = self._clock.now_ms(), self._active
-        active.pop(folder, None)
-        active[folder] = now_ms
-        while active[oldest := next(iter(active))] < now_ms - 10_000:
+        last_ms = active.pop(partition, None)
+        active[partition] = now_ms
+        while active[oldest := next(iter(active))] < now_ms - ACTIVE_MS:
             del active[oldest]
-        return min(AHEAD_BLOCKS * BLOCK_BYTES, self._store.cache_bytes // 2 // len(active))
+        return 0 if last_ms is None or last_ms < now_ms - ACTIVE_MS else min(AHEAD_BYTES, self._store.cache_bytes // 2 // len(active))
 
-    async def _read_ahead(self, spans: Sequence[Span], offset: int, left_bytes: int) -> None:
-        def wanted(span: Span) -> bool:
-            return span.end_offset > offset and left_bytes > 0
-
-        with suppress(BucketError):
-            async for span in self._store.blocks(spans, wanted):
-                left_bytes -= max(span.length, BLOCK_BYTES)
-                if left_bytes >= 0:
-                    self._store.maybe_read_ahead(span)
+    def _read_ahead(self, tier: TierState, offset: int, max_bytes: int) -> None:
+        """Indexes are read twice as far ahead as blocks, because their blocks can only be requested after them."""
+        if max_bytes <= 1:
+            return  # consumer lag only wants a timestamp
+        left_bytes = share_bytes = self._share_bytes(tier.spans[0].name)
+        for span in islice(self._store.walk(tier.spans, offset), BLOCKS_MAX):
+            if left_bytes <= -share_bytes or span.first_offset >= tier.local_start_offset:
+                break
+            left_bytes -= span.size_bytes
+            if (span.level or left_bytes >= 0) and not self._store.maybe_read_ahead(span):
+                break
 
     def search(self, spans: Sequence[Span], start: int, end: int, timestamp_ms: int, done: Answer) -> None:
         self._tasks.spawn(self._search(spans, Wanted(timestamp_ms, start, end, DEFAULT_MAX_DECOMPRESSED_BYTES), done))

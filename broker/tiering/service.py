@@ -5,11 +5,9 @@ from __future__ import annotations
 import logging
 import re
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-
-import msgspec
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
@@ -17,28 +15,31 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
-from broker.partition.tier_state import Span
-from broker.remote.bucket import Bucket, BucketError
+from broker.remote.bucket import BucketError
 from broker.remote.owner import claim
 from broker.replicas.retention import Queues
 from broker.tiering.expiry import releasable, uploadable
 from broker.tiering.leader import Interrupted, TierLeader
-from broker.tiering.store import Store
+from broker.tiering.readers import Readers
+from broker.tiering.store import FAILING, Store
 from raft.api import Clock
+from wal.api import SegmentSummary
 from wal.entry import GroupId
 from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
 
-METHOD_READS = "tier.reads"
-FAILING = Trouble("remote_failing", "run chronik-server config check on each node; records stay on the disks meanwhile", expires_ms=120_000)
 STUCK = Trouble("remote_stuck", "look at the other problems of this node; records stay on the disks meanwhile", after_ms=30_000, expires_ms=20_000)
+BEHIND = Trouble("remote_behind", "check the speed and the request limits of the bucket; records stay on the disks meanwhile")
 NOT_COMPACTED = Trouble("remote_not_compacted", "set cleanup.policy=delete again, or delete the tiered records", expires_ms=30_000)
 WORKERS = 4
-VISITS_PER_RUN = 500
+COSTS_PER_RUN = 2_000
+"""A partition costs one. If it is tiered and this node leads it, each segment costs one, too."""
+BEHIND_MS = 300_000
 RETRY_MS = 3_000
 ROLL_MS_MIN = 10_000
 TOPIC_SWEEP_MS = 3_600_000
+FIRST_TOPIC_SWEEP_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,12 +96,12 @@ class Tiering:
         self._disk_check_ms = 0
         self._workers = 0
         self._claimed = False
-        self._readers = {context.node_id}  # brokers that have read one of our objects
-        self._topics: set[bytes] = set()
+        self._readers = Readers(context.node_id, store, context.clock, context.links, context.tasks, context.troubles)
+        self._image: MetadataImage | None = None
+        self._topics: set[bytes] = set()  # those of `_image` that may have objects
         self._gone_ms: dict[str, int] = {}
-        self._topic_sweep_ms = 0
+        self._topic_sweep_ms: int | None = None
         self._sweeping = False
-        context.links.serve(METHOD_READS, self._serve_reads)
 
     def obstacle(self, config: TopicConfig) -> str:
         """Return why a topic's records are not uploaded, or an empty text."""
@@ -120,29 +121,87 @@ class Tiering:
         if not self._round:
             self._round = list(dict.fromkeys((*context.partitions, *self._leaders)))
             self._maybe_sweep_topics(now_ms)
-        for _ in range(min(VISITS_PER_RUN, len(self._round))):
-            self._visit(self._round.pop(), now_ms)
-        if self._queue and now_ms >= self._disk_check_ms:
+        if self._leaders and now_ms >= self._disk_check_ms:
             self._short, self._disk_check_ms = self.short_of_disk(), now_ms + RETRY_MS
+        left = COSTS_PER_RUN
+        while self._round and left > 0:
+            left -= 1
+            if (leader := self._leader_of(self._round.pop())) is not None:
+                segments = leader.partition.segments()
+                left -= len(segments)
+                self._visit(leader, segments, now_ms)
         for _ in range(min(len(self._queue), WORKERS - self._workers)):
             self._workers += 1
             context.tasks.spawn(self._work())
 
-    def _visit(self, group: GroupId, now_ms: int) -> None:
-        if group in self._busy:
-            return
+    def problem_of(self, group: GroupId) -> str:
+        """Return why the last step of a partition has failed, or why its records cannot leave the disks."""
+        refusals = self._readers.failures
+        holders = self.context.image().holders(group) if refusals else ()
+        return self.failures.get(group) or next((refusals[broker] for broker in holders if broker in refusals), "")
+
+    def _leader_of(self, group: GroupId) -> TierLeader | None:
         partition, leader = self.context.partitions.get(group), self._leaders.get(group)
-        if leader is not None and not (leader.leads and leader.partition is partition):
+        if leader is not None:
+            if leader.leads and leader.partition is partition:
+                return leader
             self._recovered(self._leaders.pop(group))
-            leader = None
         if partition is None or not (partition.config.tiered or partition.tier.version) or partition.observed or not partition.group.serving:
-            return
-        if leader is None:
-            folder = f"{self._root()}/{partition.topic_id.hex()}/{partition.index}"
-            leader = self._leaders[group] = TierLeader(partition, self.store, folder, self.context.new_id)
-        if now_ms >= leader.retry_ms:
+            return None
+        folder = f"{self._root()}/{partition.topic_id.hex()}/{partition.index}"
+        leader = self._leaders[group] = TierLeader(partition, self.store, folder, self.context.new_id)
+        return leader
+
+    def _visit(self, leader: TierLeader, segments: Sequence[SegmentSummary], now_ms: int) -> None:
+        """Makes no request, so that disks are freed even while all workers wait for the bucket."""
+        partition, context, group = leader.partition, self.context, leader.partition.group_id
+        if partition.config.compacted and partition.tier.end_offset > partition.log_start_offset:
+            context.troubles.report(NOT_COMPACTED, f"topic {partition.topic} is not compacted while it has records in the bucket", partition.topic)
+        self._maybe_release(leader, segments)
+        end = self._waiting_end(partition, segments)
+        self._watch_backlog(leader, end, now_ms)
+        if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
+            leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + context.keep_ms, partition.log_start_offset
+        due = end or group in self.failures or self._expiry_is_due(leader) or self._sweep_is_due(leader)
+        if due and group not in self._busy and now_ms >= leader.retry_ms:
             self._busy.add(group)
             self._queue.append(leader)
+
+    def _waiting_end(self, partition: Partition, segments: Sequence[SegmentSummary]) -> int:
+        """The offset up to which records wait for their upload, or 0 if none do."""
+        end = 0 if self.obstacle(partition.config) else uploadable(partition, segments)
+        return end if end > max(partition.tier.end_offset, partition.log_start_offset) else 0
+
+    def _watch_backlog(self, leader: TierLeader, end: int, now_ms: int) -> None:
+        """A bucket that is slow or throttles fails no request."""
+        partition = leader.partition
+        if not end or leader.backlog is None or leader.backlog[1] <= max(partition.tier.end_offset, partition.log_start_offset):
+            leader.backlog = (now_ms, end) if end else None
+        elif (waited_ms := now_ms - leader.backlog[0]) >= BEHIND_MS:
+            name = _name(partition)
+            self.context.troubles.report(BEHIND, f"{name}: records have waited for their upload for {waited_ms // 60_000} minutes", name)
+
+    def _maybe_release(self, leader: TierLeader, segments: Sequence[SegmentSummary]) -> None:
+        """The replicas are asked early, because they cannot read an object during an outage, which is when disks fill up."""
+        partition, context = leader.partition, self.context
+        if leader.releasing or partition.tier.end_offset <= partition.local_start_offset or self.obstacle(partition.config):
+            return
+        holders = context.image().holders(partition.group_id)
+        short = not holders.isdisjoint(self._short)
+        unconfirmed = self._readers.unconfirmed(holders & context.alive(), partition.tier.spans[-1])
+        if unconfirmed and (not short or self.store.url.startswith("file:")):  # only a directory can be another one on each node
+            return
+        if (offset := releasable(partition, segments, context.wall_time_ms(), short)) > partition.local_start_offset:
+            leader.releasing = True
+            context.tasks.spawn(self._release(leader, offset))
+
+    async def _release(self, leader: TierLeader, offset: int) -> None:
+        try:
+            await leader.release(offset)
+        except Interrupted as error:
+            self.context.troubles.report(STUCK, f"{_name(leader.partition)}: {error}", _name(leader.partition))
+        finally:
+            leader.releasing = False
 
     def _root(self) -> str:
         return f"topics/{self.context.image().cluster_id}"
@@ -174,19 +233,16 @@ class Tiering:
             self._workers -= 1
 
     async def _step(self, leader: TierLeader) -> bool:
-        """Return whether more is to be uploaded. No part may keep the others from running, because each of them frees space."""
+        """Return whether more is to be done. No part may keep the others from running, because each of them frees space."""
         failure = None
-        for part in (self._release, self._upload, self._expire, self._sweep):
+        for part in (self._upload, self._expire, self._sweep):
             try:
                 await part(leader)
             except (BucketError, Interrupted) as error:
                 failure = failure or error
         if failure is not None:
             raise failure
-        return self._is_behind(leader.partition)
-
-    def _is_behind(self, partition: Partition) -> bool:
-        return not self.obstacle(partition.config) and uploadable(partition) > max(partition.tier.end_offset, partition.log_start_offset)
+        return self._sweep_is_due(leader) or bool(self._waiting_end(leader.partition, leader.partition.segments()))
 
     async def _claim(self) -> None:
         if not self._claimed:
@@ -195,80 +251,54 @@ class Tiering:
 
     async def _upload(self, leader: TierLeader) -> None:
         partition = leader.partition
-        if not self._is_behind(partition):
+        if not (end := self._waiting_end(partition, partition.segments())):
             return
         await self._claim()
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
-        await leader.upload(uploadable(partition), self.context.wall_time_ms())
+        await leader.upload(end, self.context.wall_time_ms())
         leader.may_have_orphans = orphans
-        if orphans and not self._is_behind(partition):
-            await leader.sweep(partition.tier.swept_offset)
-            leader.may_have_orphans = False
+        if orphans and (partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder):
+            await leader.delete_orphans()
 
-    async def _release(self, leader: TierLeader) -> None:
-        partition, context = leader.partition, self.context
-        if self.obstacle(partition.config) or partition.tier.end_offset <= partition.local_start_offset:
-            return
-        holders = context.image().holders(partition.group_id)
-        offset = releasable(partition, context.wall_time_ms(), not holders.isdisjoint(self._short))
-        if offset > partition.local_start_offset:
-            for broker in sorted((holders & context.alive()) - self._readers):
-                await self._check_reader(broker, partition.tier.spans[-1])
-            await leader.release(offset)
-
-    async def _check_reader(self, broker: int, span: Span) -> None:
-        """A replica with wrong keys, or with a directory that only has the same path, must keep its records."""
-        try:
-            error = await self.context.links.call(broker, METHOD_READS, msgspec.msgpack.encode(span), 10_000)
-        except OSError as cause:
-            raise Interrupted(f"node {broker} does not say whether it can read the bucket: {cause}") from cause
-        if error:
-            raise BucketError(f"records stay on the disks, because node {broker} {error.decode()}")
-        self._readers.add(broker)
-
-    async def _serve_reads(self, _sender: int, payload: bytes) -> bytes:
-        if not self.store.url:
-            return b"has no remote.url"
-        try:
-            await self.store.download(msgspec.msgpack.decode(payload, type=Span))
-        except BucketError as error:
-            return str(error).encode()
-        return b""
+    def _expiry_is_due(self, leader: TierLeader) -> bool:
+        partition, config = leader.partition, leader.partition.config
+        if partition.local_start_offset == partition.log_start_offset:
+            return False  # all records are local, so `Retention` decides
+        return self.context.clock.now_ms() >= leader.next_expiry[0] or config is not leader.next_expiry[1]
 
     async def _expire(self, leader: TierLeader) -> None:
         partition, context, config = leader.partition, self.context, leader.partition.config
-        if config.compacted and partition.tier.end_offset > partition.log_start_offset:
-            context.troubles.report(NOT_COMPACTED, f"topic {partition.topic} is not compacted while it has records in the bucket", partition.topic)
-        offset, now_ms = partition.local_start_offset, context.clock.now_ms()
-        if offset == partition.log_start_offset:
-            return  # all records are local, so `Retention` decides
+        if not self._expiry_is_due(leader):
+            return
+        offset, later = partition.local_start_offset, (context.clock.now_ms() + context.check_interval_ms, config)
         if config.tiered or not config.delete_on_disable:
-            if not config.deletes or now_ms < leader.next_expiry_ms:
-                return
-            offset = await leader.expired_offset(context.wall_time_ms())
+            offset = await leader.expired_offset(context.wall_time_ms()) if config.deletes else 0
         if offset <= partition.log_start_offset:
-            leader.next_expiry_ms = now_ms + context.check_interval_ms
+            leader.next_expiry = later
         elif partition.config is config and (offset := context.queues.allowed(partition, offset)) > partition.log_start_offset:
-            leader.next_expiry_ms = now_ms + context.check_interval_ms
+            leader.next_expiry = later
             partition.advance_log_start(offset, partial(_log_deletion, partition))
 
+    def _sweep_is_due(self, leader: TierLeader) -> bool:
+        return bool(self.store.url) and leader.next_sweep is not None and self.context.clock.now_ms() >= leader.next_sweep[0]
+
     async def _sweep(self, leader: TierLeader) -> None:
-        partition, now_ms = leader.partition, self.context.clock.now_ms()
-        if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
-            leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + self.context.keep_ms, partition.log_start_offset
-        if self.store.url and leader.next_sweep is not None and now_ms >= leader.next_sweep[0]:
-            await leader.sweep(leader.next_sweep[1])
+        if leader.next_sweep is not None and self._sweep_is_due(leader) and await leader.sweep(leader.next_sweep[1]):
             leader.next_sweep = None
 
     def _maybe_sweep_topics(self, now_ms: int) -> None:
         if self._sweeping or not self.store.url:
             return
         if not self.context.controls():
-            self._topic_sweep_ms = 0
+            self._topic_sweep_ms = None
             return
-        image = self.context.image()
-        before, self._topics = self._topics, {*image.topics_by_id, *image.trash}
-        if now_ms >= self._topic_sweep_ms or before - self._topics:
+        image, before = self.context.image(), self._topics
+        if image is not self._image:
+            topics = (*image.topics.values(), *(one.topic for one in image.trash.values()))
+            self._image, self._topics = image, {one.topic_id for one in topics if "remote.storage.enable" in one.configs}
+        if self._topic_sweep_ms is None:
+            self._topic_sweep_ms = now_ms + (0 if self._topics else FIRST_TOPIC_SWEEP_MS)
+        if now_ms >= self._topic_sweep_ms or not before <= self._topics:
             self._sweeping, self._topic_sweep_ms = True, now_ms + TOPIC_SWEEP_MS
             self.context.tasks.spawn(self._sweep_topics(now_ms))
 
@@ -283,15 +313,20 @@ class Tiering:
             self._gone_ms = {name: self._gone_ms.get(name, now_ms) for name in gone}
             for name, since_ms in self._gone_ms.items():
                 if now_ms >= since_ms + context.keep_ms:
-                    await self.store.call(partial(_delete_folder, f"{root}/{name}"))
+                    await self._delete_topic(f"{root}/{name}")
                 else:
-                    self._topic_sweep_ms = min(self._topic_sweep_ms, since_ms + context.keep_ms)
+                    self._topic_sweep_ms = min(self._topic_sweep_ms or 0, since_ms + context.keep_ms)
             context.troubles.clear(FAILING)
         except BucketError as error:
             self._topic_sweep_ms = context.clock.now_ms() + RETRY_MS
             context.troubles.report(FAILING, str(error))
         finally:
             self._sweeping = False
+
+    async def _delete_topic(self, topic: str) -> None:
+        for partition in await self.store.folders(topic):
+            for folder in await self.store.folders(partition):
+                await self.store.delete(await self.store.names(folder))
 
 
 def _name(partition: Partition) -> str:
@@ -301,7 +336,3 @@ def _name(partition: Partition) -> str:
 def _log_deletion(partition: Partition, error: int, offset: int) -> None:
     if not error:
         log.info("%s term %d: deleted tiered records up to offset %d", _name(partition), partition.leader_epoch, offset)
-
-
-def _delete_folder(folder: str, bucket: Bucket) -> None:
-    bucket.delete(one.name for one in bucket.list(folder))

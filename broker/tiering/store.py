@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
-from typing import TypeVar
+from typing import Any, Generic, TypeVar
 
 from broker.config import RemoteConfig
 from broker.memory import MemoryBudget
@@ -15,30 +16,38 @@ from broker.partition.tier_state import Span
 from broker.remote.bucket import Bucket, BucketError, open_bucket
 from broker.remote.threads import on_thread
 from broker.tiering.objects import check_bytes, unpack_index
+from wal.troubles import Trouble
 
-READS_MAX = 16
+FAILING = Trouble("remote_failing", "run chronik-server config check on each node; records stay on the disks meanwhile", expires_ms=120_000)
+READS_MAX = 32
+AHEAD_READS_MAX = 24
+"""Reading ahead leaves the other requests to readers that wait."""
 CACHE_BYTES = 64 << 20
+SPAN_BYTES = 600
+"""The memory of a span with its names. Slow partitions have blocks that are smaller than this."""
 _T = TypeVar("_T")
 
 
-class _Cache:
+class _Cache(Generic[_T]):
     """Drops what was used longest ago, but always keeps the newest item."""
 
     def __init__(self, memory: MemoryBudget, name: str, limit_bytes: int) -> None:
         self._memory, self._name, self._limit_bytes = memory, name, limit_bytes
-        self._items: OrderedDict[Span, bytes] = OrderedDict()
+        self._items: OrderedDict[Span, tuple[_T, int]] = OrderedDict()
 
-    def get(self, span: Span) -> bytes | None:
-        if span in self._items:
-            self._items.move_to_end(span)
-        return self._items.get(span)
+    def get(self, span: Span) -> _T | None:
+        if (found := self._items.get(span)) is None:
+            return None
+        self._items.move_to_end(span)
+        return found[0]
 
-    def put(self, span: Span, data: bytes) -> None:
-        account = self._memory.account(self._name)
-        while self._items and account.used_bytes + len(data) > self._limit_bytes:
-            account.add(-len(self._items.popitem(last=False)[1]))
-        self._items[span] = data
-        account.add(len(data))
+    def put(self, span: Span, item: _T, size_bytes: int) -> _T:
+        account, size_bytes = self._memory.account(self._name), size_bytes + SPAN_BYTES
+        while self._items and account.used_bytes + size_bytes > self._limit_bytes:
+            account.add(-self._items.popitem(last=False)[1][1])
+        self._items[span] = item, size_bytes
+        account.add(size_bytes)
+        return item
 
 
 class Store:
@@ -48,11 +57,12 @@ class Store:
         self.url = config.url.rstrip("/")
         self.memory = memory
         self.cache_bytes = memory.part(CACHE_BYTES)
-        self.read_bytes = self.written_bytes = 0
+        self.read_bytes = self.written_bytes = self.requests = 0
         self._bucket: Callable[[str], Bucket] = cache(lambda url: open_bucket(replace(config, url=url)))
-        self._blocks = _Cache(memory, "remote blocks", self.cache_bytes)
-        self._indexes = _Cache(memory, "remote indexes", self.cache_bytes // 8)
-        self._loading: dict[Span, asyncio.Task[bytes]] = {}
+        self._blocks = _Cache[bytes](memory, "remote blocks", self.cache_bytes)
+        self._indexes = _Cache[Sequence[Span]](memory, "remote indexes", self.cache_bytes // 8)
+        self._loading: dict[Span, asyncio.Task[Any]] = {}
+        self._not_copied: set[str] = set()  # earlier URLs whose last object was not found at the present one
         self._reads = asyncio.Semaphore(READS_MAX)
 
     async def on_thread(self, work: Callable[[], _T]) -> _T:
@@ -60,7 +70,19 @@ class Store:
 
     async def call(self, work: Callable[[Bucket], _T]) -> _T:
         """Run `work` with this cluster's bucket."""
+        self.requests += 1
         return await self.on_thread(lambda: work(self._bucket(self.url)))
+
+    async def names(self, folder: str) -> list[str]:
+        return await self.call(lambda bucket: [one.name for one in bucket.list(folder)])
+
+    async def folders(self, folder: str) -> list[str]:
+        return [f"{folder}/{name}" for name in await self.call(lambda bucket: bucket.folders(folder))]
+
+    async def delete(self, names: Sequence[str]) -> None:
+        if names:
+            self.requests += len(names) - 1
+            await self.call(lambda bucket: bucket.delete(names))
 
     async def put(self, name: str, data: bytes) -> None:
         await self.call(lambda bucket: bucket.put(name, data))
@@ -68,19 +90,31 @@ class Store:
 
     def _get(self, span: Span) -> bytes:
         """An object from an earlier remote.url may have been copied to the present one."""
-        place = span.name, span.position, span.position + span.length
-        if self.url and self.url != span.url:
-            try:
-                return check_bytes(span, self._bucket(self.url).get(*place))
-            except BucketError:
-                pass
-        return check_bytes(span, self._bucket(span.url).get(*place))
+
+        def get(url: str) -> bytes:
+            return check_bytes(span, self._bucket(url).get(span.name, span.position, span.position + span.length))
+
+        if self.url in ("", span.url):
+            return get(span.url)
+        if span.url not in self._not_copied:
+            with suppress(BucketError):
+                return get(self.url)
+            self._not_copied.add(span.url)
+        try:
+            return get(span.url)
+        except BucketError:
+            with suppress(BucketError):
+                data = get(self.url)
+                self._not_copied.discard(span.url)
+                return data
+            raise
 
     async def download(self, span: Span) -> bytes:
         """Read past the caches."""
         async with self._reads:
             account = self.memory.account("remote transfers")
             account.add(span.length)
+            self.requests += 1
             try:
                 data = await self.on_thread(partial(self._get, span))
             finally:
@@ -88,33 +122,49 @@ class Store:
         self.read_bytes += len(data)
         return data
 
-    def _cache(self, span: Span) -> _Cache:
-        return self._indexes if span.level else self._blocks
-
-    async def _fill(self, span: Span) -> bytes:
+    async def _fill(self, span: Span) -> bytes | Sequence[Span]:
         try:
             data = await self.download(span)
-            self._cache(span).put(span, data)
-            return data
+            if not span.level:
+                return self._blocks.put(span, data, len(data))
+            children = unpack_index(data)
+            return self._indexes.put(span, children, SPAN_BYTES * len(children))
         finally:
             del self._loading[span]
 
-    def _start(self, span: Span) -> asyncio.Task[bytes]:
+    def _start(self, span: Span) -> asyncio.Task[Any]:
         if span not in self._loading:
             task = self._loading[span] = asyncio.ensure_future(self._fill(span))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())  # only readers that wait for it report a failure
         return self._loading[span]
 
-    def maybe_read_ahead(self, span: Span) -> None:
-        if len(self._loading) < READS_MAX and not self.memory.short and self._cache(span).get(span) is None:
+    def maybe_read_ahead(self, span: Span) -> bool:
+        """Return whether there is room for further requests."""
+        if len(self._loading) >= AHEAD_READS_MAX or self.memory.short:
+            return False
+        if span.level or self.cached(span) is None:
             self._start(span)
+        return True
 
-    async def load(self, span: Span) -> bytes:
-        data = self._cache(span).get(span) if span.length else b""
-        return data if data is not None else await asyncio.shield(self._start(span))
+    def cached(self, block: Span) -> bytes | None:
+        return self._blocks.get(block) if block.length else b""
 
-    async def children(self, span: Span) -> Sequence[Span]:
-        return unpack_index(await self.load(span))
+    def walk(self, spans: Sequence[Span], offset: int) -> Iterator[Span]:
+        """Yield the blocks from `offset` on, without a request. An index that is not cached takes the place of its blocks."""
+        for span in spans:
+            if span.end_offset > offset:
+                if span.level and (children := self._indexes.get(span)) is not None:
+                    yield from self.walk(children, offset)
+                else:
+                    yield span
+
+    async def load(self, block: Span) -> bytes:
+        data = self.cached(block)
+        return data if data is not None else await asyncio.shield(self._start(block))
+
+    async def children(self, index: Span) -> Sequence[Span]:
+        found = self._indexes.get(index)
+        return found if found is not None else await asyncio.shield(self._start(index))
 
     async def path(self, spans: Sequence[Span], offset: int) -> list[Span]:
         """Return the spans that contain `offset`, from the top to its block."""

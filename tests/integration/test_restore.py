@@ -180,7 +180,7 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
             finally:
                 node.terminate()
 
-        gone = min((tmp_path / "bucket").glob("topics/*/*/0/*"))
+        gone = min((tmp_path / "bucket").glob("topics/*/*/0/*/*"))
         gone.unlink()
         with pytest.raises(AssertionError, match=f"restore has failed: clicks-0.*{gone.name}"), restoring(tmp_path / "broken", 1, url, {}):
             pass

@@ -88,7 +88,7 @@ def test_a_full_disk_gives_up_uploaded_records_and_damage_is_named(tmp_path):
         wait_until("files to be deleted", lambda: disk_bytes(node, "clicks") < 4 << 20, 30)
         node.faults(free_bytes=None)
 
-        first = min((tmp_path / "bucket").glob("topics/*/*/0/*"))
+        first = min((tmp_path / "bucket").glob("topics/*/*/0/*/*"))
         whole = first.read_bytes()
         first.write_bytes(whole[:500] + b"!" + whole[501:])
         assert f"{first.name} is damaged" in ctl(cluster, "remote verify", code=1)

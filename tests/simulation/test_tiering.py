@@ -48,7 +48,7 @@ class SimBucket:
         return [Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(f"{folder}/")]
 
     def folders(self, folder):
-        return sorted({one.name.split("/")[2] for one in self.list(folder)})
+        return sorted({one.name.removeprefix(f"{folder}/").partition("/")[0] for one in self.list(folder)})
 
     def delete(self, names):
         for name in names:
@@ -74,6 +74,8 @@ class Tiers(Mistakes):
         patch.setattr(objects, "BLOCK_BYTES", 2_000)
         patch.setattr(leader, "OBJECT_BYTES", 4_000)
         patch.setattr(leader, "FANOUT", 2)
+        patch.setattr(leader, "VERSIONS_PER_FOLDER", 10)
+        patch.setattr(leader, "DELETES_MAX", 5)
         often = {"log.retention.check.interval.ms": "1000", "auto.leader.rebalance.enable": "false"}  # a new leader loads indexes
         for process in self.cluster.nodes.values():
             process.configure = lambda config: replace(config, remote=RemoteConfig(url="file:///simulated"), kafka={**config.kafka, **often})
@@ -170,13 +172,13 @@ async def all_old_objects(_store, names, tier, *_):
 
 
 async def release_without_epochs(self, offset):
-    await self._commit(self.partition.tier, local_start_offset=offset)
+    await self._commit(local_start_offset=offset)
 
 
 MUTANTS = {
     "commit of a failed upload": (store.Store, "put", put_without_checking),
     "release before the upload": (service, "releasable", lambda partition, *_: partition.high_watermark),
-    "live objects taken for orphans": (leader, "garbage", all_old_objects),
+    "live objects taken for orphans": (leader, "orphans", all_old_objects),
     "epochs forgotten": (leader.TierLeader, "release", release_without_epochs),
 }
 

@@ -10,7 +10,7 @@ from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
 from broker.remote.bucket import BucketError
 from broker.tiering import objects
-from broker.tiering.expiry import garbage
+from broker.tiering.expiry import orphans
 from broker.tiering.store import Store
 from tests.simulation.whole.clients import Record, build_batch
 from tests.simulation.workload import decode_values
@@ -61,7 +61,7 @@ def test_a_log_with_a_missing_entry_is_not_packed(lost):
         pack(entries, 0, 100)
 
 
-async def test_only_deleted_and_replaced_objects_are_garbage():
+async def test_only_replaced_objects_are_orphans():
     entries, _ = random_log(random.Random(1))
     live = dict(pack(entries, start, start + 20) for start in (0, 20, 40))
     failed = [pack(entries, *offsets, attempt=1)[0].name for offsets in ((20, 30), (20, 40), (20, 50), (40, 60))]
@@ -69,4 +69,4 @@ async def test_only_deleted_and_replaced_objects_are_garbage():
     store = Store(RemoteConfig(), MemoryBudget(1 << 30))
     store._get = lambda span: live[span][span.position :][: span.length]
     names = [*(span.name for span in live), *failed, *running, "t/notes"]
-    assert await garbage(store, names, TierState(3, 60, spans=tuple(live)), 25, 25) == [names[0], *failed]
+    assert await orphans(store, names, TierState(3, 60, spans=tuple(live)), 25) == failed
