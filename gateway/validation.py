@@ -8,7 +8,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import cache
-from uuid import UUID
 
 import msgspec
 
@@ -18,6 +17,7 @@ from broker.partition.schemas import REMEMBER_MS, Question, Verdict
 from broker.settings.schemas import BY_TOPIC, PARTS
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.api import Parsed
+from gateway.registry.framing import after_id, id_of, name_of
 from gateway.registry.naming import subject_name
 from gateway.registry.schema import Schema
 from gateway.registry.state import State
@@ -25,7 +25,14 @@ from gateway.registry.store import Store
 
 THREADS = 8
 REASON_CHARACTERS_MAX = 500
-_ID_BYTES = {b"\0": 5, b"\1": 17}
+
+
+class _Misfit(DataError):
+    """The text may quote the record or the schema. Health shows only `summary`."""
+
+    def __init__(self, text: str, summary: str) -> None:
+        super().__init__(text)
+        self.summary = summary
 
 
 class Validator:
@@ -45,7 +52,7 @@ class Validator:
         """Remembered schemas may accept a record. Only the current end of `_schemas` may refuse its id."""
         if time.monotonic() > self._forget_at_s:
             self._recent, self._forget_at_s = {}, time.monotonic() + REMEMBER_MS / 1000
-        ids = {found for _, _, data in question.fields if (found := _id_of(data))}
+        ids = {found for _, _, header, data in question.fields if (found := id_of(header, data))}
         recent = self._recent
         try:
             if ids <= recent.keys():
@@ -64,28 +71,32 @@ class Validator:
         subjects = cache(lambda schema_id: {one.subject for one in versions[schema_id]})
         parsed = cache(lambda schema_id: self._parse(versions[schema_id][0]))
 
-        def check(part: int, data: bytes) -> None:
-            schema_id, strategy = _id_of(data), question.rules.strategies[part]
+        def check(part: int, header: bytes | None, data: bytes) -> None:
+            schema_id, strategy = id_of(header, data), question.rules.strategies[part]
+            if not schema_id and header is not None:
+                raise DataError(f"the header __{PARTS[part]}_schema_id has no schema id, or is repeated with another value")
             if not schema_id:
                 raise DataError("it has no schema id; write it with a serializer that uses the schema registry")
             if not versions[schema_id]:
-                raise DataError(f"the registry has no schema {_shown(schema_id)}")
-            rest = data[len(schema_id) :]
+                raise DataError(f"the registry has no schema {name_of(schema_id)}")
+            rest = after_id(schema_id, versions[schema_id][0].schema_type, header, data)
             name, name_bytes = ("", 0) if strategy == BY_TOPIC else parsed(schema_id).record_name(rest)
             subject = subject_name(strategy, question.topic, PARTS[part], name)
             if subject not in subjects(schema_id):
-                raise DataError(f"schema {_shown(schema_id)} is not a version of the subject {subject}; register it there")
+                raise DataError(f"schema {name_of(schema_id)} is not a version of the subject {subject}; register it there")
             if question.rules.content:
-                parsed(schema_id).validate(rest)
-            verdict.accepted.add((part, schema_id + rest[:name_bytes]))
+                _check_content(parsed(schema_id), schema_id, rest)
+            verdict.accepted.add((part, header is not None, header or schema_id + rest[:name_bytes]))
 
-        for place, part, data in question.fields:
+        for place, part, header, data in question.fields:
             if place == last_invalid:
                 continue
             try:
-                check(part, data)
+                check(part, header, data)
             except (DataError, RecursionError) as error:
                 verdict.invalid, last_invalid = verdict.invalid + 1, place
+                if verdict.invalid == 1:
+                    verdict.summary = f"{PARTS[part]}: {error.summary if isinstance(error, _Misfit) else error}"[:REASON_CHARACTERS_MAX]
                 if verdict.invalid <= PROBLEMS_MAX:
                     verdict.problems.append(RecordProblem(place, f"Invalid {PARTS[part]}: {error}"[:REASON_CHARACTERS_MAX]))
         return verdict
@@ -96,18 +107,16 @@ class Validator:
         except RegistryError as error:
             if error.status >= 500:
                 raise
-            raise DataError(f"schema {schema.id} cannot be used: {error}") from None
+            raise _Misfit(f"schema {schema.id} cannot be used: {error}", f"schema {schema.id} cannot be used") from None
 
 
-def _id_of(data: bytes) -> bytes:
-    """The first byte, and the id or guid after it. Empty if there is none."""
-    size = _ID_BYTES.get(data[:1], 0)
-    return data[:size] if len(data) >= size else b""
-
-
-def _shown(schema_id: bytes) -> str:
-    return str(UUID(bytes=schema_id[1:]) if schema_id[0] else int.from_bytes(schema_id))
+def _check_content(parsed: Parsed, schema_id: bytes, data: bytes) -> None:
+    try:
+        parsed.validate(data)
+    except (DataError, RecursionError) as error:
+        raise _Misfit(str(error), f"it does not fit schema {name_of(schema_id)}") from None
 
 
 def _versions(state: State, schema_id: bytes) -> list[Schema]:
-    return state.with_guid(_shown(schema_id)) if schema_id[0] else state.with_id(int.from_bytes(schema_id))
+    name = name_of(schema_id)
+    return state.with_id(name) if isinstance(name, int) else state.with_guid(name)

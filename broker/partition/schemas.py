@@ -11,7 +11,7 @@ from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, RecordProblem
 from broker.partition.config import MAX_ENTRY_BYTES
 from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES
-from broker.records.schema_scan import KEY, VALUE, SchemaScan
+from broker.records.schema_scan import KEY, VALUE, Accepted, SchemaScan
 from broker.settings.schemas import SchemaRules
 from wal.troubles import Trouble, Troubles
 
@@ -26,6 +26,7 @@ WARNING_BYTES_MAX, WARNING_BYTES_MIN = 32 << 20, 128 << 10
 
 INVALID = Trouble("schema_violations", "correct the producer or register its schema; the topic only warns, so the records were stored")
 UNCHECKED = Trouble("schemas_unavailable", "see that _schemas has a leader, and read the log of this node")
+_NOTHING = Accepted()
 
 
 class Question(msgspec.Struct):
@@ -33,15 +34,19 @@ class Question(msgspec.Struct):
 
     topic: str
     rules: SchemaRules
-    fields: list[tuple[int, int, bytes]]
+    fields: list[tuple[int, int, bytes | None, bytes]]
 
 
 class Verdict(msgspec.Struct):
-    """`accepted`: (KEY or VALUE, a valid beginning). `problems`: the first of `invalid` records. `failure`: why nothing could be checked."""
+    """`accepted`: (KEY or VALUE, whether it is a header, a valid id). `problems`: the first of `invalid` records.
 
-    accepted: set[tuple[int, bytes]] = set()
+    `summary`: the first problem, without contents of the record. `failure`: why nothing could be checked.
+    """
+
+    accepted: set[tuple[int, bool, bytes]] = set()
     problems: list[RecordProblem] = []
     invalid: int = 0
+    summary: str = ""
     failure: str = ""
 
 
@@ -60,7 +65,7 @@ class SchemaChecks:
         self.ask: Ask = _no_gateway
         self._now_ms = now_ms
         self._troubles = troubles
-        self._known: dict[tuple[str, int, str], tuple[bytes, ...]] = {}
+        self._known: dict[tuple[str, int, str], Accepted] = {}
         self._forget_at_ms = 0
         self._failed = Verdict()
         self._paused_until_ms = 0
@@ -72,10 +77,10 @@ class SchemaChecks:
             self._known, self._forget_at_ms = {}, self._now_ms() + REMEMBER_MS
         return SchemaScan(self._accepted(topic, rules, KEY), self._accepted(topic, rules, VALUE), MAX_ENTRY_BYTES if rules.content else ID_BYTES_MAX)
 
-    def _accepted(self, topic: str, rules: SchemaRules, part: int) -> tuple[bytes, ...] | None:
+    def _accepted(self, topic: str, rules: SchemaRules, part: int) -> Accepted | None:
         if not rules.strategies[part]:
             return None
-        return () if rules.content else self._known.get((topic, part, rules.strategies[part]), ())
+        return _NOTHING if rules.content else self._known.get((topic, part, rules.strategies[part]), _NOTHING)
 
     def passes_at_once(self, topic: str, rules: SchemaRules, records: memoryview) -> bool:
         """Whether this is one uncompressed batch of ordinary size whose schema ids are all known."""
@@ -93,7 +98,7 @@ class SchemaChecks:
             self._ask(question, lambda verdict: done(_refusal(verdict)))
             return
         if self._warning_bytes < WARNING_BYTES_MAX:
-            size = max(WARNING_BYTES_MIN, sum(len(field[2]) + ID_BYTES_MAX for field in question.fields))
+            size = max(WARNING_BYTES_MIN, sum(len(header or b"") + len(data) + ID_BYTES_MAX for _, _, header, data in question.fields))
             self._warning_bytes += size
             self._ask(question, partial(self._warn, question.topic, size))
         else:
@@ -111,16 +116,20 @@ class SchemaChecks:
         if verdict.failure:
             self._failed, self._paused_until_ms = verdict, self._now_ms() + PAUSE_MS
             self._report_unchecked(question, verdict.failure)
-        for part, beginning in verdict.accepted:
+        for part, in_header, schema_id in verdict.accepted:
             key = question.topic, part, question.rules.strategies[part]
-            if beginning not in (known := self._known.get(key, ())):
-                self._known[key] = (*known, beginning)
+            known = self._known.get(key, _NOTHING)
+            if in_header and schema_id not in known.headers:
+                self._known[key] = Accepted(known.beginnings, (*known.headers, schema_id))
+            elif not in_header and schema_id not in known.beginnings:
+                self._known[key] = Accepted((*known.beginnings, schema_id), known.headers)
         then(verdict)
 
     def _warn(self, topic: str, size: int, verdict: Verdict) -> None:
         self._warning_bytes -= size
-        if verdict.invalid:  # the reason may quote a record, which health must not show
-            self._troubles.report(INVALID, f"topic {topic} receives records that fail its schema validation", topic, verdict.invalid)
+        if verdict.invalid:
+            text = f"topic {topic} receives records that fail its schema validation ({verdict.summary})"
+            self._troubles.report(INVALID, text, topic, verdict.invalid)
 
     def _report_unchecked(self, question: Question, why: str) -> None:
         self._troubles.report(UNCHECKED, f"records for topic {question.topic} cannot be checked: {why}", question.topic)

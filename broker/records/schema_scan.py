@@ -8,21 +8,30 @@ from broker.records.record_scan import unsigned
 
 KEY: Final = 0
 VALUE: Final = 1
+_HEADER_NAMES: Final = (b"__key_schema_id", b"__value_schema_id")
+
+
+class Accepted:
+    """The valid schema ids of keys or of values: as the beginning of the data, and as the whole value of a header. Immutable."""
+
+    __slots__ = ("beginnings", "headers")
+
+    def __init__(self, beginnings: tuple[bytes, ...] = (), headers: tuple[bytes, ...] = ()) -> None:
+        self.beginnings = beginnings
+        self.headers = headers
 
 
 class SchemaScan:
-    """`keys`, `values`: the accepted beginnings; None if that part is not checked. A schema id in a header counts as the beginning of its part.
-
-    `unknown`: (number of the record, KEY or VALUE, its first `bytes_max` bytes) for all others that are not null.
-    """
+    """`unknown`: (number of the record, KEY or VALUE, its schema header, its first `bytes_max` bytes) for each part that is not null or accepted."""
 
     __slots__ = ("_bytes_max", "_keys", "_values", "unknown")
 
-    def __init__(self, keys: tuple[bytes, ...] | None, values: tuple[bytes, ...] | None, bytes_max: int) -> None:
+    def __init__(self, keys: Accepted | None, values: Accepted | None, bytes_max: int) -> None:
+        """None: that part is not checked."""
         self._keys = keys
         self._values = values
         self._bytes_max = bytes_max
-        self.unknown: list[tuple[int, int, bytes]] = []
+        self.unknown: list[tuple[int, int, bytes | None, bytes]] = []
 
     def read(self, records: bytes, at: int, start: int, stop: int) -> int:
         """Read the records `start` to `stop` from position `at`, and return the next. Raises IndexError or ValueError if they are malformed."""
@@ -60,21 +69,24 @@ class SchemaScan:
             if value_end >= end:
                 raise ValueError("the fields of a record do not match its length")
             headers = records[value_end]
-            if keys is not None and not key_length & 1 and (headers or not records.startswith(keys, key_at, key_end)):
-                self._note(place, KEY, keys, _header(records, value_end, b"__key_schema_id") + records[key_at:key_end])
-            if values is not None and not length & 1 and (headers or not records.startswith(values, at, value_end)):
-                self._note(place, VALUE, values, _header(records, value_end, b"__value_schema_id") + records[at:value_end])
+            if keys is not None and not key_length & 1 and (headers or not records.startswith(keys.beginnings, key_at, key_end)):
+                self._note(place, KEY, keys, records, key_at, key_end, value_end)
+            if values is not None and not length & 1 and (headers or not records.startswith(values.beginnings, at, value_end)):
+                self._note(place, VALUE, values, records, at, value_end, value_end)
             at = end
         return at
 
-    def _note(self, place: int, part: int, known: tuple[bytes, ...], data: bytes) -> None:
-        if not data.startswith(known):
-            self.unknown.append((place, part, data[: self._bytes_max]))
+    def _note(self, place: int, part: int, known: Accepted, records: bytes, start: int, end: int, headers_at: int) -> None:
+        """Consumers look for the id in the data only if no header has one."""
+        header = _header(records, headers_at, _HEADER_NAMES[part]) if records[headers_at] else None
+        if not (records.startswith(known.beginnings, start, end) if header is None else header in known.headers):
+            self.unknown.append((place, part, header and header[: self._bytes_max], records[start : min(end, start + self._bytes_max)]))
 
 
-def _header(records: bytes, at: int, name: bytes) -> bytes:
-    """The value of the last header with this name; empty if there is none."""
-    found = b""
+def _header(records: bytes, at: int, name: bytes) -> bytes | None:
+    """The value of the header with this name. Empty, and so invalid, if repetitions differ: Java reads the last one, and Python the first."""
+    found: bytes | None = None
+    seen = False
     count, at = unsigned(records, at)
     for _ in range(count >> 1):
         length, at = unsigned(records, at)
@@ -82,6 +94,9 @@ def _header(records: bytes, at: int, name: bytes) -> bytes:
         length, at = unsigned(records, at + (length >> 1))
         end = at if length & 1 else at + (length >> 1)
         if wanted:
-            found = records[at:end]
+            value = None if length & 1 else records[at:end]
+            if seen and value != found:
+                return b""
+            found, seen = value, True
         at = end
     return found

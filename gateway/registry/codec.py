@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
-from uuid import UUID
 
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.api import Parsed
 from gateway.registry.formats.parsing import Parser
+from gateway.registry.framing import after_id, id_of, name_of
 from gateway.registry.schema import LATEST, Schema
 
 SCHEMAS_MAX = 1000
@@ -62,16 +62,15 @@ class Codec:
         """`part`: "key" or "value". None for data that names no schema. Raises DataError, or RegistryError if the registry fails."""
         if data is None:
             return None
-        header = dict(headers).get(f"__{part}_schema_id") or b""
-        data = header + data
-        if len(header) >= 17 and header[0] == 1:
-            (schema, parsed), start = self._schema(str(UUID(bytes=header[1:17]))), 17
-        elif len(data) >= 5 and data[0] == 0:
-            (schema, parsed), start = self._schema(int.from_bytes(data[1:5])), 5
-        else:
+        header = dict(headers).get(f"__{part}_schema_id")
+        schema_id = id_of(header, data)
+        if not schema_id:
+            if header is not None:
+                raise DataError("its schema header has no id")
             return None
+        schema, parsed = self._schema(name_of(schema_id))
         try:
-            value, message = (parsed.decode_standard if self._standard else parsed.decode)(data[start:])
+            value, message = (parsed.decode_standard if self._standard else parsed.decode)(after_id(schema_id, schema.schema_type, header, data))
         except RecursionError:
             raise DataError(_TOO_DEEP) from None
         return Decoded(value, schema, message)

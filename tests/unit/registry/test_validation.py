@@ -85,6 +85,36 @@ def test_a_topic_that_warns_stores_and_counts():
     assert leader.error(b"text") is None and leader.troubles.counts() == {"schema_violations": 1}
 
 
+@pytest.mark.parametrize(
+    ("value", "reason"),
+    [(b"secret", "value: it has no schema id"), (b"\0\0\0\0\2", "no schema 2"), (b'\0\0\0\0\1"secret"', "does not fit schema 1")],
+)
+def test_a_warning_gives_the_reason_but_not_the_record(value, reason):
+    leader = Leader({"schema.validation.action": "warn", "schema.validation.level": "content"})
+    leader.api.register("a-b-value", {"type": "integer"}, schemaType="JSON")
+    assert leader.error(value) is None
+    ((shown,),) = leader.troubles.shown().values()
+    assert reason in shown and "secret" not in shown
+
+
+@pytest.mark.parametrize("level", ["id", "content"])
+@pytest.mark.parametrize(
+    ("kind", "schema", "position", "body"), [("AVRO", '"long"', b"", b"\2"), ("PROTOBUF", "message M { optional int32 n = 1; }", b"\0", b"\10\1")]
+)
+def test_a_schema_header_is_read_as_consumers_read_it(level, kind, schema, position, body):
+    leader = Leader({"schema.validation.level": level})
+    leader.api.register("a-b-value", schema, schemaType=kind)
+    guid = b"\1" + UUID(leader.api("GET /subjects/a-b-value/versions/1")["guid"]).bytes + position
+    prefix = b"\0\0\0\0\1" + position
+    valid = [([], prefix + body), ([None], prefix + body), ([guid], body), ([prefix], body), ([guid, guid], body)]
+    split = [([whole[:at]], whole[at:] + body) for whole in (guid, prefix) for at in range(len(whole))]
+    repeated = [([b"other", guid], body), ([guid, None], prefix + body), ([None, guid], body)]
+    invalid = [*split, *repeated, ([guid + body], b""), ([], guid + body)]
+    for headers, value in valid + invalid:  # the leader remembers the valid ones
+        leader.enter([Record(0, 0, None, value, [("__value_schema_id", one) for one in headers])]), leader.answer()
+    assert [one and one.error for one in leader.results] == [None] * len(valid) + [ErrorCode.INVALID_RECORD] * len(invalid)
+
+
 def test_subjects_by_the_name_of_the_record():
     leader = Leader({"confluent.value.subject.name.strategy": "io.confluent.kafka.serializers.subject.RecordNameStrategy"})
     leader.api.register("p.B", 'syntax = "proto3"; package p; message A {} message B {}', schemaType="PROTOBUF")
