@@ -15,7 +15,8 @@ from broker.security.acls import ANONYMOUS
 from gateway.node import Caller, Node, Refused
 from gateway.rest import consumers, metadata, produce_v2, produce_v3
 from gateway.rest.bodies import PLAIN, V2, answer
-from gateway.rest.errors import EXPECTED, Code, RestError, translate
+from gateway.rest.browsers import refuse_pages
+from gateway.rest.errors import EXPECTED, RestError, translate
 from gateway.rest.instances import Instances
 from gateway.rest.writing import Writers
 
@@ -50,10 +51,8 @@ class _Callers:
         self._forget_at_s = 0.0
 
     async def identify(self, request: Request) -> Caller:
-        """Web pages are refused even with a login, because a browser presents its certificate for any page."""
         headers = request.headers
-        if "origin" in headers or headers.get("sec-fetch-site", "none") != "none":
-            raise RestError(Code.DENIED, "Web pages may not use the REST proxy; call it from your server, without the header Origin")
+        refuse_pages(headers)
         if time.monotonic() > self._forget_at_s:
             self._recent, self._forget_at_s = {}, time.monotonic() + LOGIN_S
         key = request.client, request.scope.get("certificate"), *(one for one in headers.raw if one[0] != b"content-length")

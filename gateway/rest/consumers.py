@@ -72,7 +72,8 @@ async def create(request: Request) -> Response:
         raise RestError(Code.CONSUMER_SETTINGS, "The name of a consumer instance must not contain a slash")
     url = await run_in_threadpool(node.ask, "rest_proxy_url") or str(request.base_url)
     path = _INSTANCE.format(group=quote(name.group), instance=quote(name.instance))
-    await request.app.state.instances.create(name, TunnelHost(node, request.user), settings)
+    instance = await request.app.state.instances.create(name, TunnelHost(node, request.user), settings)
+    instance.programs.note(request.headers)
     return answer({"instance_id": name.instance, "base_uri": url.rstrip("/") + path})
 
 
@@ -156,6 +157,7 @@ async def records(request: Request) -> Response:
     except msgspec.ValidationError as error:
         raise RestError(Code.BAD_REQUEST, str(error)) from None
     async with request.app.state.instances.using(_name(request)) as instance:
+        instance.programs.check(request.headers)
         media_type, accepted = f"application/vnd.kafka.{instance.format}.v2+json", set(MEDIA_TYPE.findall(request.headers.get("accept", "")))
         if accepted and not accepted & {"", instance.format}:
             raise RestError(Code.OTHER_FORMAT, f"The consumer has the format {instance.format}; send Accept: {media_type}")
@@ -201,6 +203,8 @@ def _route(method: str, path: str, work: Callable[[Instance, bytes], Awaitable[A
     async def respond(request: Request) -> Response:
         body = await read(request)
         async with request.app.state.instances.using(_name(request)) as instance:
+            if method != "GET":
+                instance.programs.note(request.headers)
             return answer(await work(instance, body))
 
     return Route(f"{_INSTANCE}/{path}", respond, methods=[method])

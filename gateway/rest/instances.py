@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from gateway.loop import TunnelHost
 from gateway.rest.bodies import Int32
+from gateway.rest.browsers import Programs
 from gateway.rest.errors import Code, RestError, translate
 from gateway.rest.tunneled import TunneledConsumer, first_offsets
 
@@ -56,6 +57,7 @@ class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
         self.timeout_ms = settings.consumer_request_timeout_ms or 1_000
         self.lock = asyncio.Lock()
         self.expiry: asyncio.TimerHandle | None = None
+        self.programs = Programs()
         self.subscribed = False
         self._joining_until_s = 0.0
         reset = settings.auto_offset_reset or "latest"
@@ -107,7 +109,7 @@ class Instances:
         self._all: dict[Name, Instance] = {}
         self._expiring: set[asyncio.Task[RestError | None]] = set()
 
-    async def create(self, name: Name, host: TunnelHost, settings: Settings) -> None:
+    async def create(self, name: Name, host: TunnelHost, settings: Settings) -> Instance:
         if name in self._all:
             raise RestError(Code.NAME_TAKEN, f"Consumer instance {name.instance} exists already; use it, or delete it first")
         if len(self._all) >= INSTANCES_MAX:
@@ -119,6 +121,7 @@ class Instances:
             except BaseException:
                 await self._all.pop(name).consumer.stop()
                 raise
+            return instance
 
     @asynccontextmanager
     async def using(self, name: Name) -> AsyncIterator[Instance]:

@@ -47,6 +47,27 @@ async def test_only_its_owner_uses_an_instance(proxy, headers, code):
     assert (await client.delete(INSTANCE)).status_code == 204
 
 
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"user-agent": "Mozilla/5.0 Chrome/140", "accept": "application/vnd.kafka.json.v2+json"}, 403),
+        ({"user-agent": "Mozilla/5.0 Chrome/140", "sec-fetch-site": "none", "sec-fetch-mode": "navigate"}, 403),
+        ({"user-agent": "Mozilla/5.0 PowerShell/7", "host": "rebound.example"}, 403),
+        ({"accept-language": "en", "host": "rebound.example"}, 403),
+        ({"user-agent": "Mozilla/5.0 PowerShell/7"}, 200),
+        ({"user-agent": "node", "accept-language": "*", "sec-fetch-mode": "cors"}, 200),
+        ({"user-agent": "curl/8", "host": "other-name"}, 200),
+    ],
+)
+async def test_a_browser_cannot_poll(proxy, headers, status):
+    client, consumer = proxy
+    consumer.getmany = AsyncMock(return_value={})
+    await client.post(f"{INSTANCE}/positions", json={}, headers={"user-agent": "Mozilla/5.0 PowerShell/7"})
+    await client.get(f"{INSTANCE}/assignments", headers=headers)
+    assert (await client.get(f"{INSTANCE}/records", headers=headers)).status_code == status
+    assert consumer.getmany.called == (status == 200)
+
+
 @pytest.mark.parametrize(("values", "returned"), [((b"1", b"2"), 2), ((b"1", b"bad"), 1), ((b"bad", b"2"), 0), ((), 0)])
 async def test_a_commit_covers_only_returned_records(proxy, monkeypatch, values, returned):
     client, consumer = proxy
