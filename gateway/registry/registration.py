@@ -63,6 +63,8 @@ class Candidate:
             return False
         if stored.schema in (schema.schema, self._request.schema):
             return True
+        if not self._parser.may_equal(stored, self._parsed):
+            return False
         other = self._parse_stored(stored)
         if isinstance(other, str):
             return False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import operator
-import re
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
@@ -15,12 +14,14 @@ import msgspec
 from gateway.registry.errors import Code, RegistryError, invalid_schema
 from gateway.registry.formats.api import SCHEMA_BYTES_MAX, Parsed, sorted_json
 from gateway.registry.formats.avro_spelling import normalize, without_comments
+from gateway.registry.formats.protobuf_spelling import terms
 from gateway.registry.schema import AVRO, JSON, PROTOBUF, TYPES, Reference, Schema, context_of
 
 REFERENCES_MAX = 200
 CACHE_BYTES = 8 << 20
 """Of schema texts. Parsed schemas need about ten times as much."""
 ENTRY_BYTES = 2000
+HASHES_MAX = 100_000
 BUILDS_MAX = 4
 """Schemas that are parsed at a time. Each may need a process."""
 
@@ -29,16 +30,11 @@ Run = Callable[..., Any]
 """Calls a slow function with the arguments that follow it, as `Store.unlocked` does."""
 _Key = tuple[str, str, tuple[tuple[str, Any], ...]]
 
-_PROTO_NOISE = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|"(?:\\.|[^"\\])*"?|'(?:\\.|[^'\\])*'?""", re.DOTALL)
-_PROTO_NAMES = re.compile(r"(?<![.\w])(\w+)\s*=\s*-?\d|\b(?:message|package)\s+([\w.]+)")
-
 
 def sketch(schema: Schema) -> int:
     """A hash that is equal for all spellings of a schema, so a search has to parse only a few stored schemas."""
     if schema.schema_type == PROTOBUF:
-        found = _PROTO_NAMES.findall(_PROTO_NOISE.sub(" ", schema.schema))
-        names = {field or other for field, other in found if not other.endswith("Entry")} - {"key", "value", "default"}
-        return hash(frozenset(names))
+        return hash(terms(schema.schema))
     text = schema.schema.removeprefix("\ufeff")
     try:
         document = normalize(msgspec.json.decode(without_comments(text)), "") if schema.schema_type == AVRO else msgspec.json.decode(text)
@@ -64,14 +60,25 @@ class Parser:
         self._find = find
         self._cache: OrderedDict[_Key, Parsed] = OrderedDict()
         self._cache_bytes = 0
+        self._hashes: dict[int, tuple[int, int]] = {}
+        """Of `identity` and `normalized`, by `_spelling`. They outlast the cache, which similar schemas can overflow."""
         self._lock = threading.Lock()
 
     def parse(self, schema: Schema) -> Parsed:
         """Raises RegistryError."""
         try:
-            return self._parse(schema, {})
+            parsed = self._parse(schema, {})
         except RecursionError:
             raise invalid_schema("it is nested too deeply") from None
+        if len(self._hashes) >= HASHES_MAX:
+            self._hashes = {}
+        self._hashes[_spelling(schema)] = hash(parsed.identity), hash(parsed.normalized)
+        return parsed
+
+    def may_equal(self, schema: Schema, other: Parsed) -> bool:
+        """False if `schema` has been parsed before, and was not `other`."""
+        hashes = self._hashes.get(_spelling(schema))
+        return hashes is None or hashes[0] == hash(other.identity) or hashes[1] == hash(other.normalized)
 
     def _parse(self, schema: Schema, seen: dict[tuple[str, int], Parsed | None]) -> Parsed:
         imports = []
@@ -121,6 +128,10 @@ class Parser:
                 (_, oldest, _), _ = self._cache.popitem(last=False)
                 self._cache_bytes -= len(oldest) + ENTRY_BYTES
             return parsed
+
+
+def _spelling(schema: Schema) -> int:
+    return hash((schema.schema_type, schema.schema, schema.references, context_of(schema.subject)))
 
 
 def _build(schema_type: str, text: str, imports: dict[str, Any]) -> Parsed:

@@ -1,9 +1,11 @@
 """Schemas as other tools write them, and as other registries have accepted them."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
+from gateway.registry.formats import parsing
 from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema
 from tests.unit.registry.harness import Api, record, text
@@ -79,3 +81,42 @@ def test_a_reader_sees_only_the_versions_that_its_schemas_refer_to():
     reader = Api(owner.topic, {("DESCRIBE", "t")})
     assert reader("GET /subjects/inner/versions/1")["id"] == reader("GET /schemas/ids/1")["id"] == 1
     assert reader("GET /subjects/inner/versions/2") == reader("GET /schemas/ids/2") == Api(owner.topic, set())("GET /schemas/ids/1") == 40301
+
+
+PROTO = 'syntax = "proto3"; package p; option java_package = "a.b"; message M { repeated int32 n = 16; map<string, M> m = 2; enum E { A = 0; } }'
+
+
+def proto_sketch(source):
+    return sketch(Schema(schema_type="PROTOBUF", schema=source))
+
+
+def test_similar_protobuf_schemas_have_different_sketches():
+    changes = [("", ""), ("int32", "int64"), ("16", "17"), ("repeated", ""), ("a.b", "a.c"), ("string", "bool"), ("enum E", "enum F"), (" p;", " q;")]
+    assert len({proto_sketch(PROTO.replace(*change)) for change in changes}) == len(changes)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        ("16", "0x10"),
+        ("16", '020 [json_name = "n"]'),
+        ('"a.b"', '\'a\' /* " */ ".b"'),
+        ("string, M", "string,.p . M"),
+        (" ", " // x = 1;\r\n"),
+        ("syntax", "\ufeffsyntax"),
+        ("map<string, M> m = 2;", "repeated M.MEntry m = 2; message MEntry { option map_entry = true; optional string key = 1; p.M value = 2; }"),
+    ],
+)
+def test_spellings_of_a_protobuf_schema_have_one_sketch(change):
+    assert proto_sketch(PROTO.replace(*change)) == proto_sketch(PROTO)
+
+
+def test_schemas_with_one_sketch_are_not_compiled_again(monkeypatch):
+    monkeypatch.setattr(parsing, "CACHE_BYTES", 0)
+    monkeypatch.setattr(parsing, "_build", Mock(wraps=parsing._build))
+    api, source = Api(), "message M { optional int32 n = 1 [default = %d]; }"
+    for number in (1, 2, 3):
+        parsing._build.reset_mock()
+        assert api.register(f"s{number}", source % number, schemaType="PROTOBUF") == (number, 1)
+    assert parsing._build.call_count == 1
+    assert api.register("again", " " + source % 1, schemaType="PROTOBUF") == (1, 1)
