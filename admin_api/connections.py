@@ -6,10 +6,8 @@ Both classes are given to uvicorn as protocols, and see of it only what asyncio 
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -18,24 +16,16 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from admin_api.answers import error
 from admin_api.local_token import SOCKET_CLIENT
+from admin_api.refusals import report_refusal
 from admin_api.rules import is_probe
-
-log = logging.getLogger("chronik_server")
 
 CONNECTIONS_MAX = 128
 """A further connection replaces the one that has been idle longest. Only half may run other requests than probes, so a probe always finds room."""
 REQUEST_BYTES_MAX = 1024 * 1024
 """The largest requests list thousands of partitions."""
 IDLE_SECONDS = 30.0
-LOG_SECONDS = 10
 _TOO_LARGE = b'{"error":"invalid_request","message":"the request has more than %g MiB","hint":"divide it"}'
 _HEAD = b"HTTP/1.1 413 Content Too Large\r\nContent-Type: application/json\r\nConnection: close\r\n"
-
-
-@lru_cache(maxsize=1)
-def _log_refusal(requests: int, _period: float) -> None:
-    """The cache makes it one line per period. Health shows an error that recurs."""
-    log.error("an HTTP port refuses requests with 503, because it is busy with %d; find the clients that send them", requests)
 
 
 def _too_large(limit_bytes: int) -> bytes:
@@ -143,7 +133,7 @@ class Connection(asyncio.Protocol):
         if self._local:
             await GZipMiddleware(self._app, compresslevel=1)({**scope, "client": SOCKET_CLIENT}, receive, count)
         elif self._is_crowded() and not is_probe(scope["path"]):
-            _log_refusal(self._connections_max // 2, self._now() // LOG_SECONDS)
+            report_refusal(f"port {scope['server'][1]}", f"is busy with {self._connections_max // 2} requests")
             text = f"this port is busy with {self._connections_max // 2} requests"
             await error(503, "unavailable", text, "try again, or use another node", {"Connection": "close", "Retry-After": "1"})(
                 scope, receive, count

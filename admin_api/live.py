@@ -17,6 +17,7 @@ from admin_api.access import check
 from admin_api.answers import error
 from admin_api.gateway import Gateway
 from admin_api.local_token import LocalToken
+from admin_api.refusals import report_refusal
 from admin_api.relay import detach
 from admin_api.rules import OPEN, needs
 from admin_api.view import ClusterView
@@ -72,6 +73,7 @@ class LiveFeed:
             try:
                 await self._gateway.pass_on("live", connection, {"head": head, "needs_login": needs_login, **self._brokers()})
             except OSError as problem:
+                report_refusal("the live feed", "has no process")
                 refused = Refused("unavailable", f"the process of the live feed does not run: {problem}", "try again, or use another node")
                 connection.send(_refusal(refused))
 

@@ -17,6 +17,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from admin_api.answers import error
 from admin_api.connections import CONNECTIONS_MAX
 from admin_api.gateway import Gateway
+from admin_api.refusals import report_refusal
 
 REQUESTS_MAX = CONNECTIONS_MAX // 4
 """Half of the requests that the port runs at a time. The others are left for metrics and commands."""
@@ -79,12 +80,13 @@ class Proxy:
                     http.receive_data(await reader.read(READ_BYTES))
             await send({"type": "http.response.body"})
         except (OSError, h11.RemoteProtocolError):
-            if not started:
+            if not started and not disconnected.done():
                 await self._unavailable("has lost its process")(scope, receive, send)
         finally:
             disconnected.cancel()
 
     def _unavailable(self, why: str) -> Response:
+        report_refusal(f"the {self._service}", why)
         return error(503, "unavailable", f"the {self._service} {why}", "try again, or use another node", {"Connection": "close"})
 
 

@@ -15,6 +15,7 @@ from broker.security.acls import CLUSTER_NAME, OPERATIONS, Operation, Resource
 from broker.security.caller import Caller
 from client.client import Client
 from client.connection import Connection
+from wal.troubles import Trouble
 
 __all__ = ["ITSELF", "Caller", "Node", "Refused"]
 
@@ -58,9 +59,14 @@ class Node:
             return OPERATIONS[resource]
         return [Operation(code) for code in self.ask("operations", user=caller.user, host=caller.host, resource=resource, name=name)]
 
-    def is_finalized(self) -> bool:
-        """Whether the upgrade to this release is finalized. Raises Refused."""
-        return bool(self.ask("cluster")["upgrade_finalized"])
+    def is_finalized(self, level: int) -> bool:
+        """Whether the formats of a level of `broker.metadata.levels` may be stored. Raises Refused."""
+        return bool(self.ask("is_finalized", level=level))
+
+    def report(self, kind: Trouble, reason: str, subject: str = "") -> None:
+        """`Troubles.report` of the node. Does not wait for it, so the event loop may call this."""
+        with suppress(OSError), self.open({"question": "report", "node": self.node_id}, 0) as end:
+            end.sendall(msgspec.json.encode({"kind": kind, "reason": reason, "subject": subject}))
 
     def audit(self, caller: Caller, action: str, result: str, **details: Any) -> None:
         """Write to the node's audit log. As there, a failure stops no request."""

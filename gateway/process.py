@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from broker.io.helper import become_helper
 from broker.io.interpreter import switch_threads_after
+from broker.node.health.error_watch import ErrorWatch
 from gateway.http import HttpServer
 from gateway.loop import Loop
 from gateway.node import Node
@@ -113,7 +114,10 @@ class Server:
                 task.add_done_callback(self._tasks.discard)
 
     async def _open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
-        self._services = self._services or Services(Node(self._channel, handover["node_id"]))
+        if self._services is None:
+            node = Node(self._channel, handover["node_id"])
+            logging.getLogger().addHandler(ErrorWatch(node))
+            self._services = Services(node)
         connection.setblocking(False)
         try:
             await self._services.open(connection, handover)

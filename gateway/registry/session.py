@@ -48,7 +48,7 @@ class Session:
         def plan(state: State) -> tuple[list[Change], Schema]:
             candidate = self.candidate(state, schema, normalize)
             changes, stored = candidate.register()
-            if changes and candidate.needs_0_3 and not self._run_once(self._node.is_finalized):
+            if changes and candidate.needs_0_3 and not self._run_once(self._node.is_finalized, RELEASE_0_3):
                 feature = "A Protobuf schema that leaves out Confluent's imports, or imports the features of a language,"
                 raise RegistryError(Code.NOT_PERMITTED, not_finalized_text(RELEASE_0_3, feature))
             return changes, stored

@@ -15,6 +15,7 @@ from gateway.registry.formats.parsing import Parser
 from gateway.registry.schema import Schema
 from gateway.registry.state import Change, State
 from gateway.registry.topic import TOPIC, Place, SchemasTopic
+from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_server")
 
@@ -22,6 +23,8 @@ WRITE_S = 30.0
 BACKOFF_S = 0.01
 RELOAD_S = 3600.0
 """After this time without a read the topic is read from its start, because compaction may have removed tombstones that this node has not seen."""
+
+SKIPPED = Trouble("schema_record_skipped", "check the subjects; the log of that node has the reason for each record", expires_ms=3_600_000)
 
 Result = TypeVar("Result")
 
@@ -106,11 +109,16 @@ class Store:
             raise
         if chunk.anew:
             self._state = State()
+        malformed = []
         for record in chunk.records:
             try:
                 self._state.apply(record.key or b"", record.value)
             except ValueError as error:
                 log.warning("the schema registry skips offset %d of %s, which is malformed: %s", record.offset, TOPIC, error)
+                malformed.append(record.offset)
+        if malformed:
+            text = f"the schema registry has skipped {len(malformed)} of the records of {TOPIC} as malformed, the last at offset {malformed[-1]}"
+            log.error("%s", text, extra=SKIPPED.logged(text))
         self._end, self._read_at_s = chunk.end, began_s
         return [(record.key or b"", record.value) for record in chunk.records]
 

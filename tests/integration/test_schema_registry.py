@@ -22,7 +22,7 @@ from client.client import Client, parse_servers
 from gateway.registry.errors import RegistryError
 from gateway.registry.topic import Place, SchemasTopic
 from tests.integration.pages import Runner
-from tests.processes import ROOT, ProcessCluster
+from tests.processes import ROOT, ProcessCluster, wait_until
 from tests.unit.registry.harness import record, text
 from wal.system import tls_context
 
@@ -151,6 +151,20 @@ def test_tls_logins_and_acls_are_those_of_the_cluster(tmp_path):
         )
         assert http.get("/subjects", auth=("ann", "secret")).json() == ["orders-value"]
         assert http.get("/schemas/ids/1", auth=("ann", "secret")).json()["error_code"] == 40301
+
+
+@pytest.mark.slow
+def test_the_registry_asks_its_node_for_the_level_and_reports_to_its_health(tmp_path):
+    port = free_base(range(1))
+    with ProcessCluster(tmp_path, 1, {"CHRONIK_SCHEMA_REGISTRY_PORT": str(port)}) as cluster:
+        with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False) as http:
+            body = {"schemaType": "PROTOBUF", "schema": "message M { optional confluent.type.Decimal needs_finalize = 1; }"}
+            assert http.post("/subjects/s/versions", json=body).json()["id"] == 1
+            with Client(parse_servers(cluster.bootstrap), 60) as client:
+                topic = SchemasTopic(client)
+                topic.append_at(topic.read(Place()).end, [(b"no JSON", b"1")])
+            assert http.get("/subjects").json() == ["s"]
+        wait_until("health shows the record", lambda: "schema_record_skipped" in cluster.nodes[1].get("/health")[1])
 
 
 @pytest.mark.long

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from broker.io.steps import LOOK, Steps, await_steps
+from broker.metadata.levels import is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.node.administration.tunnels import Tunnels
 from broker.node.parts.base import NodeBase
@@ -20,6 +21,7 @@ from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.security.acls import OPERATIONS, Resource
 from broker.security.caller import Caller
+from wal.troubles import Trouble
 
 METHOD_ASK = "gateway.ask"
 CALL_TIMEOUT_MS = 5_000
@@ -47,6 +49,8 @@ class GatewayHost:
             "ages": lambda records: self._member().consumer_lag.ages_ms(records),
             "allowed": self._allowed,
             "operations": self._operations,
+            "is_finalized": lambda level: is_finalized(base.image(), level),
+            "report": lambda kind, reason, subject: base.troubles.report(Trouble(**kind), reason, subject),
             **questions,
         }
         base.links.serve(METHOD_ASK, self._serve)

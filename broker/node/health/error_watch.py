@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import logging
 from pathlib import PurePath
+from typing import Protocol
 
-from wal.troubles import Trouble, Troubles
+from wal.troubles import Trouble
 
 REPEATED = Trouble("repeated_errors", "read the errors in the log of that node", after_ms=30_000, expires_ms=90_000)
 """Periodic work that has failed is retried after a minute."""
 
 
+class Reports(Protocol):
+    """The node's `Troubles`, or the way to them from the gateway process."""
+
+    def report(self, kind: Trouble, reason: str, subject: str = "") -> None: ...
+
+
 class ErrorWatch(logging.Handler):
     """Names the place and not the message, because more people may read health than the log."""
 
-    def __init__(self, troubles: Troubles) -> None:
+    def __init__(self, troubles: Reports) -> None:
         super().__init__(logging.ERROR)
         self._troubles = troubles
 

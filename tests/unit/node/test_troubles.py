@@ -11,7 +11,7 @@ import httpx
 import pytest
 from starlette.responses import Response
 
-from admin_api import connections
+from admin_api import connections, refusals
 from admin_api.metrics import MetricsText
 from admin_api.server import serve_app
 from broker.coordinator import coordination
@@ -152,18 +152,18 @@ async def test_an_admin_port_that_stays_busy(monkeypatch, troubles):
         await Response()(scope, receive, send)
 
     monkeypatch.setattr(connections, "CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(connections, "LOG_SECONDS", 0.001)
+    monkeypatch.setattr(refusals, "LOG_SECONDS", 0.001)
     handle = await serve_app(lambda: (app, None), "127.0.0.1", 0)
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{handle.port}", trust_env=False, timeout=60) as client:
         slow, seen = asyncio.create_task(client.get("/")), []
         await begun.wait()
         for now_ms in (0, 30_000):
-            await asyncio.sleep(5 * connections.LOG_SECONDS)
+            await asyncio.sleep(5 * refusals.LOG_SECONDS)
             seen.append(((await client.get("/")).status_code, codes_at(troubles, now_ms)))
         free.set()
         seen.append(((await slow).status_code, codes_at(troubles, 120_000)))
     await handle.stop()
-    assert seen == [(503, []), (503, ["repeated_errors"]), (200, [])]
+    assert seen == [(503, []), (503, ["http_refused"]), (200, [])]
 
 
 @pytest.mark.parametrize(("other", "shown"), [("OAUTHBEARER", True), ("SCRAM-SHA-256", False)])

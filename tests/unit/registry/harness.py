@@ -50,7 +50,7 @@ class Rights:
         self.granted, self.events = granted, []
         self.finalized = True
 
-    def is_finalized(self):
+    def is_finalized(self, level):
         return self.finalized
 
     def audit(self, caller, action, result, **details):
