@@ -181,7 +181,7 @@ sim-long: $(STAMP)
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
 
-# The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven and kcat). COMPARE='--minutes 30' passes options.
+# The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--minutes 30' passes options.
 compare: $(STAMP)
 	-$(BIN)/python -m tests.packaging.build
 	$(BIN)/python -m benchmarks.comparison $(COMPARE)

@@ -6,6 +6,8 @@ import json
 import os
 import platform
 import subprocess
+import sys
+import sysconfig
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
@@ -112,6 +114,14 @@ def _processor() -> str:
     return next((line.partition(":")[2].strip() for line in lines if line.startswith("model name")), platform.machine())
 
 
+def interpreter() -> str:
+    """The version and the build of this Python. An optimised build takes about a tenth less CPU time."""
+    if sys.base_prefix == "/usr":  # Debian's build is optimised, but its options do not show that.
+        return f"{platform.python_version()} of the distribution"
+    optimised = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return f"{platform.python_version()} {'with' if optimised else 'without'} --enable-optimizations"
+
+
 def about_machine(arguments: Iterable[str]) -> dict[str, object]:
     return {
         "began": time.strftime("%Y-%m-%d %H:%M:%S %z"),
@@ -121,7 +131,7 @@ def about_machine(arguments: Iterable[str]) -> dict[str, object]:
         "cores": os.cpu_count(),
         "memory_gb": round(psutil.virtual_memory().total / 1e9, 1),
         "kernel": platform.release(),
-        "python": platform.python_version(),
+        "python": interpreter(),
         "librdkafka": confluent_kafka.libversion()[0],
         "load_before": os.getloadavg(),
     }

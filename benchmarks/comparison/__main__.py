@@ -1,6 +1,6 @@
 """`python -m benchmarks.comparison`: Chronik beside a warm Apache Kafka. docs/reference/performance.md has the method.
 
-Prints progress to standard error, and Markdown tables to standard output. Needs Linux, a JDK, Maven and kcat.
+Prints progress to standard error, and Markdown tables to standard output. Needs Linux, a JDK, Maven, Go and kcat.
 """
 
 from __future__ import annotations
@@ -67,6 +67,8 @@ def check_tools(options: argparse.Namespace, rows: list[Row]) -> None:
         raise StartError(f"{why}; install it, or choose --systems and --rows without Kafka and Java")
     if any(row.reads for row in rows) and not shutil.which("kcat"):
         raise StartError("`kcat` is not on the PATH; install it, or choose --rows without readers")
+    if any(row.needs_go for row in rows) and not shutil.which("go"):
+        raise StartError("`go` is not on the PATH; install it, or choose --rows without services and distances")
 
 
 def columns(options: argparse.Namespace, children: Children, directory: Path, tls: bool) -> dict[str, Cluster]:

@@ -1,6 +1,6 @@
 """A cluster that lives through the whole comparison, and is suspended outside its turns.
 
-It has at most one topic. It deletes that topic in its own turn, and leaves no dirty pages to the next cluster.
+It has at most one topic, and further ones that are named after it. It deletes them in its own turn, and leaves no dirty pages to the next cluster.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from confluent_kafka import Producer
 
 from benchmarks.client.job import PROMPT
 from benchmarks.comparison import disk
+from benchmarks.comparison.distance import Distance
 from benchmarks.context import Context, WorkloadError
 from benchmarks.processes import Children
 from benchmarks.systems.base import wait_until
@@ -53,6 +54,16 @@ class Cluster:
         self.topic = ""
         self.partitions = 0
         self.stored_bytes = 0
+        self._further_topics: list[str] = []
+        self._distance: Distance | None = None
+
+    def set_distance(self, round_trip_ms: float | None) -> None:
+        """With None, the nodes connect directly. A cluster that gains or loses its proxy starts anew in its next turn."""
+        if (round_trip_ms is None) != (self._distance is None):
+            self.stop()
+            self.system.proxy = self._distance = None if round_trip_ms is None else Distance(self.context.children, round_trip_ms)
+        elif self._distance and round_trip_ms is not None:
+            self._distance.change(round_trip_ms)
 
     @contextmanager
     def turn(self) -> Iterator[None]:
@@ -85,7 +96,7 @@ class Cluster:
     def stop(self) -> None:
         self.system.stop()
         shutil.rmtree(self.context.directory, ignore_errors=True)
-        self.topic, self.stored_bytes = "", 0
+        self.topic, self.stored_bytes, self._further_topics = "", 0, []
 
     def about(self) -> dict[str, str]:
         """Versions and settings. Chronik's come from a running node, which may belong to another installation."""
@@ -106,6 +117,13 @@ class Cluster:
         if producer.flush(WAIT_SECONDS) or any(errors):
             raise WorkloadError(f"a new topic did not acknowledge its first records: {next(filter(None, errors), 'timeout')}")
 
+    def create_further_topics(self, count: int) -> list[str]:
+        """Create empty topics with as many partitions as `topic`. They are deleted with it."""
+        names = [f"{self.topic}-{len(self._further_topics) + number}" for number in range(count)]
+        self.context.create_topics(names, self.partitions)
+        self._further_topics += names
+        return names
+
     def placement(self) -> dict[str, float]:
         """Number of nodes that lead partitions, and the smallest ISR. Both are 3 in a healthy cluster."""
         partitions = self.context.admin().list_topics(self.topic, timeout=WAIT_SECONDS).topics[self.topic].partitions.values()
@@ -115,9 +133,10 @@ class Cluster:
         """Returns when the files are gone."""
         if self.topic:
             admin = self.context.admin()
-            admin.delete_topics([self.topic])[self.topic].result(WAIT_SECONDS)
+            for deleted in admin.delete_topics([self.topic, *self._further_topics]).values():
+                deleted.result(WAIT_SECONDS)
             wait_until(f"{self.system.name} to remove the files of {self.topic}", lambda: not self._has_files(), WAIT_SECONDS)
-            self.topic, self.stored_bytes = "", 0
+            self.topic, self.stored_bytes, self._further_topics = "", 0, []
 
     def _has_files(self) -> bool:
         return any(self.topic in name for _, folders, _ in os.walk(self.context.directory) for name in folders)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.client.job import latencies_ms
-from benchmarks.comparison import disk
+from benchmarks.comparison import disk, golang
 from benchmarks.comparison.cluster import JOB_SECONDS, Cluster
 from benchmarks.comparison.java import JavaClients
 from benchmarks.context import COUNTED_MARK, Client, kcat
@@ -17,6 +18,9 @@ from benchmarks.workloads.base import Values, rates, timings
 KB = 1024
 BURST_RECORDS = 400_000
 LEAD_IN_RECORDS = 10_000
+SERVICE_TOPICS = 20
+SERVICE_RECORD_BYTES = 500
+RECORDS_PER_TRANSACTION = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +89,30 @@ def java_produce(target: Target, records: int, rate: int = 0) -> Values:
     if not rate:
         return rates(phase)
     return {**rates(phase), **latencies_ms(taken), "saturated": is_saturated(taken, records / rate, phase.values["sending_s"])}
+
+
+def services(target: Target, rate: int, seconds: float) -> Values:
+    """Forty small services, timed from producer to consumer. `rate`: records per second of all together."""
+    cluster, records = target.cluster, target.amount(int(rate * seconds))
+    topics = cluster.create_further_topics(SERVICE_TOPICS)
+    job = {"bootstrap": cluster.system.bootstrap.split(","), "topics": topics, "partitions": cluster.partitions}
+    job |= {"rate": rate, "records": records, "size": SERVICE_RECORD_BYTES}
+    taken: list[float] = []
+    with Client(cluster.context, [golang.program("services"), json.dumps(job)]) as client:
+        client.follow(lambda event: taken.extend(event["taken"]), until="latencies", seconds=2 * JOB_SECONDS + records / rate)
+    phase = client.phases[-1]
+    saturated = is_saturated(taken, records / rate, phase.values["sending_s"])
+    return {**latencies_ms(taken), "saturated": saturated, "failed": phase.values["failed"], **phase.cost.values(records * SERVICE_RECORD_BYTES)}
+
+
+def exactly_once(target: Target, records: int) -> Values:
+    """One worker for each partition reads, writes and commits. Afterwards the output must have each record once."""
+    source, output = target.cluster.create_further_topics(2)
+    sizes = {"records": target.amount(records), "size": KB, "per_transaction": RECORDS_PER_TRANSACTION}
+    checked: dict[str, Any] = {}
+    with target.cluster.context.start_job("exactly-once", topic=source, output=output, partitions=target.cluster.partitions, **sizes) as client:
+        client.follow(checked.update, until="checked", seconds=2 * JOB_SECONDS)
+    return {**timings(client.phases[-1]), **rates(client.phases[-1]), "failed": checked["failed"]}
 
 
 def fill(target: Target) -> None:

@@ -36,7 +36,8 @@ def describe(results: Results) -> list[str]:
     """The machine, and all systems with their version and settings."""
     about = results.about
     machine = [f"{about[key]}{unit}" for key, unit in (("processor", ""), ("cores", " cores"), ("memory_gb", " GB"), ("kernel", "")) if key in about]
-    lines = [f"{about.get('began', '')}, commit {about.get('commit', '')}, librdkafka {about.get('librdkafka', '')}; {', '.join(machine)}"]
+    software = f"commit {about.get('commit', '')}, Python {about.get('python', '')}, librdkafka {about.get('librdkafka', '')}"
+    lines = [f"{about.get('began', '')}, {software}; {', '.join(machine)}"]
     systems = about.get("systems")
     if isinstance(systems, dict):
         lines += [f"{name}: {', '.join(f'{key} {value}' for key, value in described.items())}" for name, described in systems.items()]

@@ -1,7 +1,7 @@
 """The rows of the comparison, in the order in which they run.
 
 Java's producer is first: its many small requests compile most of the code that later rows need. Readers follow each other, and share one topic.
-The rows about operation come last, because they discard the warm cluster.
+The rows with a distance start the clusters anew, behind a proxy. Those about operation come last, because they discard the warm cluster.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from benchmarks.comparison.loads import BURST_RECORDS, Target, java_produce, java_read, latency, produce, read, sustained
+from benchmarks.comparison.loads import BURST_RECORDS, Target, exactly_once, java_produce, java_read, latency, produce, read, services, sustained
 from benchmarks.context import Context
 from benchmarks.workloads import cluster, coordinators, many
 from benchmarks.workloads.base import Values
@@ -29,6 +29,8 @@ class Row:
     A row without a step gets a new cluster in each turn. Kafka would be cold there, so only versions of Chronik run it.
 
     For a run with a time limit: `turn_s` estimates one turn on two cores, and `warm_weight` is the row's share of the spare time.
+
+    `round_trip_ms`: the distance between the nodes; with None, they connect without a proxy. `new_topics`: the load creates topics.
     """
 
     key: str
@@ -43,6 +45,28 @@ class Row:
     reads: bool = False
     flush: bool = False
     tls: bool = False
+    round_trip_ms: float | None = None
+    new_topics: bool = False
+
+    @property
+    def needs_go(self) -> bool:
+        return self.client == "franz-go" or self.round_trip_ms is not None
+
+
+def _services(rate: int) -> Row:
+    load, step = partial(services, rate=rate, seconds=10), partial(services, rate=max(rate, 1000), seconds=8)
+    return Row(f"services-{rate}", f"40 services, {rate:,} records/s", LATENCY, load, step, 22, warm_weight=3, client="franz-go", new_topics=True)
+
+
+def _apart(round_trip_ms: int) -> tuple[Row, Row]:
+    """The rows with 0 ms show the cost of the proxy itself."""
+    key, title = f"apart-{round_trip_ms}", f"nodes {round_trip_ms} ms apart"
+    timed, burst = partial(latency, rate=1000, seconds=5), partial(produce, records=200_000)
+    weight = 1 if round_trip_ms else 5
+    return (
+        Row(f"{key}-latency", f"{title}, 1,000 records/s", LATENCY, timed, timed, 6.5, weight, round_trip_ms=round_trip_ms),
+        Row(f"{key}-produce", f"{title}, produce 1 KB", RATE, burst, burst, 7, weight, round_trip_ms=round_trip_ms),
+    )
 
 
 def _on_new_cluster(key: str, title: str, metrics: tuple[str, ...], workload: Callable[[Context], Values], turn_s: float) -> Row:
@@ -84,6 +108,26 @@ ROWS = (
         turn_s=7.5,
         warm_weight=2,
         flush=True,
+    ),
+    Row(
+        "latency-1000",
+        "1,000 records/s",
+        LATENCY,
+        load=partial(latency, rate=1000, seconds=6),
+        step=partial(latency, rate=1000, seconds=3),
+        turn_s=7.5,
+        flush=True,
+    ),
+    *(_services(rate) for rate in (5000, 1000, 200)),
+    Row(
+        "exactly-once",
+        "exactly once, 100 records a transaction",
+        ("records_per_s", "p50_ms", "cpu_s_per_gb"),
+        load=partial(exactly_once, records=60_000),
+        step=partial(exactly_once, records=30_000),
+        turn_s=12,
+        warm_weight=3,
+        new_topics=True,
     ),
     Row(
         "produce",
@@ -154,6 +198,7 @@ ROWS = (
         warm_weight=1.5,
         partitions=256,
     ),
+    *(row for round_trip_ms in (0, 2, 30) for row in _apart(round_trip_ms)),
     _on_new_cluster("idle", "start, then idle", ("start_s", *IDLE), cluster.idle, 20),
     _on_new_cluster("kill", "kill -9 of a leader, five times", GAPS, partial(cluster.failover, signal="KILL", rounds=5), 30),
     _on_new_cluster("pause", "SIGSTOP of a leader, five times", GAPS, partial(cluster.failover, signal="STOP", rounds=5), 30),

@@ -54,30 +54,32 @@ class Comparison:
         rows = [row for row in rows if not all(self._results.has(name, row.key, self._plan.rounds - 1) for name in self._names(row))]
         try:
             if rows:
-                self._start()
                 self._run_rows(rows)
         finally:
             self._java.stop()
             for cluster in self._columns.values():
                 cluster.stop()
 
-    def _start(self) -> None:
-        """Start each cluster with one burst, which allocates its buffers and files."""
+    def _start(self, row: Row) -> None:
+        """Set the distance of the row. Start each cluster that does not run with one burst, which allocates its buffers and files."""
         about = {}
         for name, cluster in self._columns.items():
-            if not cluster.system.pids():
+            cluster.set_distance(row.round_trip_ms)
+            if not cluster.system.pids() and name in self._names(row):
                 with cluster.turn():
                     about[name] = cluster.about()
                     cluster.create_topic(6, {})
                     loads.produce(loads.Target(cluster, self._java), loads.BURST_RECORDS)
                     cluster.delete_topic()
                 self._say(f"{name} has started")
-        self._results.about["systems"] = about
+        known = self._results.about.get("systems")
+        self._results.about["systems"] = (known if isinstance(known, dict) else {}) | about
 
     def _run_rows(self, rows: Sequence[Row]) -> None:
         estimates = [row.turn_s * len(self._names(row)) * self._plan.rounds * self._plan.scale for row in rows]
         measuring_s = 0.0
         for place, row in enumerate(rows):
+            self._start(row)
             if place in (0, len(rows) // 2, len(rows) - 1):
                 speed = disk.speed(self._plan.directory, int(DISK_TEST_BYTES * min(1, self._plan.scale)))
                 self._results.add(Figure(DISK, DISK, len(self._results.of(DISK, DISK)), speed))
@@ -108,7 +110,7 @@ class Comparison:
         with self._recording_failure(name, warm_up_name(row), -1), cluster.turn():
             start = time.perf_counter()
             while not steps or (not warming.is_warm(steps) and steps[-1]["seconds"] < cap_s):
-                if not steps or cluster.stored_bytes > WARM_TOPIC_BYTES_MAX:
+                if not steps or row.new_topics or cluster.stored_bytes > WARM_TOPIC_BYTES_MAX:
                     self._prepare_topic(name, row)
                 values = self._measure(cluster, step)
                 cost, compiling = values["cpu_s_per_gb"], values["compiling_percent"]

@@ -28,12 +28,13 @@ class Chronik(ProcessSystem):
         if self.key_store:
             listeners = f"PLAINTEXT://127.0.0.1:{kafka},SSL://127.0.0.1:{tls}"
             settings |= {"listeners": listeners, "advertised.listeners": listeners, "ssl.keystore.location": str(self.key_store)}
-        seeds = [f"{other}@127.0.0.1:{ports[1]}" for other, ports in self.ports.items()]
+        seeds = [f"{other}@{self.peer_address(ports[1])}" for other, ports in self.ports.items()]
         return {
             "CHRONIK_NODE_ID": str(node),
             "CHRONIK_KAFKA_PORT": str(kafka),
             "CHRONIK_ADMIN_PORT": str(admin),
             "CHRONIK_NODE_ADDR": f"127.0.0.1:{raft}",
+            **({"CHRONIK_ADVERTISED_NODE_ADDR": self.peer_address(raft)} if self.proxy else {}),
             "CHRONIK_DATA_DIR": str(self.node_directory(node) / "data"),
             "CHRONIK_ADVERTISED_HOST": "127.0.0.1",
             "CHRONIK_CLUSTER_ENABLED": "true",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import subprocess
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks import jars
@@ -29,12 +30,15 @@ rootLogger.appenderRef.out.ref = out
 
 class Kafka(ProcessSystem):
     name = "kafka"
-    ports_per_node = 3  # clients and brokers, controllers, clients with TLS
+    ports_per_node = 4  # clients and brokers, controllers, brokers behind a proxy, clients with TLS
+
+    def peer_ports(self, node: int) -> Sequence[int]:
+        return self.ports[node][1:3]
 
     def properties(self, node: int) -> dict[str, str]:
         """server.properties of a node."""
-        client, controller, tls = self.ports[node]
-        voters = ",".join(f"{other}@127.0.0.1:{ports[1]}" for other, ports in self.ports.items())
+        client, controller, brokers, tls = self.ports[node]
+        voters = ",".join(f"{other}@{self.peer_address(ports[1])}" for other, ports in self.ports.items())
         found = {
             "process.roles": "broker,controller",
             "node.id": str(node),
@@ -52,6 +56,11 @@ class Kafka(ProcessSystem):
             "transaction.state.log.min.isr": "2",
             **self.settings,
         }
+        if self.proxy:
+            found["listeners"] += f",BROKERS://127.0.0.1:{brokers}"
+            found["advertised.listeners"] += f",BROKERS://{self.peer_address(brokers)},CONTROLLER://{self.peer_address(controller)}"
+            found["listener.security.protocol.map"] += ",BROKERS:PLAINTEXT"
+            found["inter.broker.listener.name"] = "BROKERS"
         if self.key_store:
             found["listeners"] += f",SSL://127.0.0.1:{tls}"
             found["advertised.listeners"] += f",SSL://127.0.0.1:{tls}"

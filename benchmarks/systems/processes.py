@@ -7,26 +7,37 @@ import time
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Protocol
 
 from benchmarks.ports import free_ports
 from benchmarks.processes import Children
 from benchmarks.systems.base import START_TIMEOUT_SECONDS, StartError, System, log_tail
 
 
+class Proxy(Protocol):
+    def open(self, ports: list[int]) -> dict[int, int]:
+        """Start forwarding, and return the port in front of each of `ports`."""
+
+    def close(self) -> None: ...
+
+
 class ProcessSystem(System):
     """`start_seconds`: time from the start of the first process until a client sees all brokers, without `prepare`.
 
     `key_store`: a PEM file with key and certificate. With it, the last port of each node is a further listener, with TLS.
+    `proxy`: with it, nodes reach each other through `fronts`, its ports in front of their `peer_ports`.
     """
 
     ports_per_node = 2
     key_store: Path | None = None
+    proxy: Proxy | None = None
 
     def __init__(self, children: Children) -> None:
         self._children = children
         self._directory = Path()
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self.ports: dict[int, tuple[int, ...]] = {}
+        self.fronts: dict[int, int] = {}
         self.start_seconds = 0.0
 
     @abstractmethod
@@ -38,6 +49,14 @@ class ProcessSystem(System):
 
     def environment(self, node: int) -> Mapping[str, str]:
         return {}
+
+    def peer_ports(self, node: int) -> Sequence[int]:
+        """The ports on which a node listens for other nodes."""
+        return self.ports[node][1:2]
+
+    def peer_address(self, port: int) -> str:
+        """The address under which other nodes reach one of `peer_ports`."""
+        return f"127.0.0.1:{self.fronts.get(port, port)}"
 
     def started_nodes(self) -> Sequence[int]:
         """The nodes for which `command` is run."""
@@ -55,6 +74,7 @@ class ProcessSystem(System):
         found = free_ports(self.ports_per_node * self.nodes)
         self.ports = {node: tuple(found[(node - 1) * self.ports_per_node : node * self.ports_per_node]) for node in range(1, self.nodes + 1)}
         self.bootstrap = ",".join(f"127.0.0.1:{ports[0]}" for ports in self.ports.values())
+        self.fronts = self.proxy.open([port for node in self.ports for port in self.peer_ports(node)]) if self.proxy else {}
         for node in self.ports:
             self.node_directory(node).mkdir(parents=True)
         self.prepare()
@@ -78,6 +98,8 @@ class ProcessSystem(System):
         for process in self._processes.values():
             self._children.kill(process)
         self._processes = {}
+        if self.proxy:
+            self.proxy.close()
 
     def pids(self) -> Mapping[int, int]:
         return {node: process.pid for node, process in self._processes.items()}

@@ -14,8 +14,10 @@ import pytest
 from benchmarks import jars, measure
 from benchmarks.client.job import Job, latencies_ms, percentile
 from benchmarks.client.produce import payloads
+from benchmarks.comparison.distance import Distance
 from benchmarks.context import kcat
 from benchmarks.processes import Children
+from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
 
 
@@ -28,10 +30,24 @@ def children() -> Iterator[Children]:
 
 def test_kafka_is_configured_for_three_replicas(children: Children) -> None:
     kafka = Kafka(children)
-    kafka.ports = {1: (11, 12, 13), 2: (21, 22, 23), 3: (31, 32, 33)}
+    kafka.ports = {1: (11, 12, 13, 14), 2: (21, 22, 23, 24), 3: (31, 32, 33, 34)}
     properties = kafka.properties(2)
     assert properties["controller.quorum.voters"] == "1@127.0.0.1:12,2@127.0.0.1:22,3@127.0.0.1:32"
     assert properties["min.insync.replicas"] == "2" and properties["default.replication.factor"] == "3"
+
+
+def test_with_a_distance_only_nodes_use_the_proxy(children):
+    kafka, ours = Kafka(children), Chronik(children)
+    for system in (kafka, ours):
+        system.ports = {1: (11, 12, 13, 14), 2: (21, 22, 23, 24)}
+        system.proxy = Distance(children, 30)
+        system.fronts = {port: port + 100 for node in system.ports for port in system.peer_ports(node)}
+    properties, environment = kafka.properties(2), ours.environment(2)
+    assert properties["controller.quorum.voters"] == "1@127.0.0.1:112,2@127.0.0.1:122"
+    assert properties["advertised.listeners"] == "PLAINTEXT://127.0.0.1:21,BROKERS://127.0.0.1:123,CONTROLLER://127.0.0.1:122"
+    assert properties["inter.broker.listener.name"] == "BROKERS"
+    assert environment["CHRONIK_SEED_NODES"] == '["1@127.0.0.1:112", "2@127.0.0.1:122"]'
+    assert (environment["CHRONIK_ADVERTISED_NODE_ADDR"], environment["CHRONIK_KAFKA_PORT"]) == ("127.0.0.1:122", "21")
 
 
 # Children
