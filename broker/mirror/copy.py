@@ -18,6 +18,8 @@ log = logging.getLogger("chronik_cluster")
 
 TOMBSTONE_MS_MIN = 600_000
 """A shorter delete.retention.ms counts as this, because each quarter of it costs an entry."""
+GAP_SHOWN_MS = 3_600_000
+TOMBSTONES_MISSED = "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys; delete the topic here to copy it again"
 MARKER_LOST = "the copy rested for longer than delete.retention.ms, and the source may have removed the marker of a transaction that is open here"
 
 
@@ -153,12 +155,19 @@ class Copy:
         if since_ms and (complete or now_ms - since_ms <= self._tombstone_ms()):
             return
         if since_ms and self.writer.end_offset:
-            self._warn("the copy was behind for longer than delete.retention.ms, so it may keep deleted keys; delete the topic here to copy it again")
+            self._warn(TOMBSTONES_MISSED)
         self.writer.change(replace(self.writer.state, complete_ms=now_ms))
 
     def _warn(self, text: str) -> None:
         log.warning("%s-%d: mirror: %s", *self.place, text)
-        self.writer.change(replace(self.writer.state, warning=text))
+        if self.writer.state.warning != TOMBSTONES_MISSED:  # that one needs an operator, so nothing replaces it
+            self.writer.change(replace(self.writer.state, warning=text, warned_ms=self._wall_time_ms()))
+
+    @property
+    def gap(self) -> str:
+        """The warning, while it is a problem for health checks. After offsets were deleted, the copy equals the source again."""
+        state = self.writer.state
+        return state.warning if state.warning == TOMBSTONES_MISSED or self._wall_time_ms() - state.warned_ms < GAP_SHOWN_MS else ""
 
     def status(self, paused: bool) -> PartitionStatus:
         partition, stored = self.partition, self.writer.state

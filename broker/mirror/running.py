@@ -15,7 +15,7 @@ from broker.mirror.fetching import Fetcher
 from broker.mirror.following import follow_acls, follow_topics, make_plan, refusals
 from broker.mirror.groups import GroupCopier
 from broker.mirror.source import Source
-from broker.mirror.status import TEXTS_MAX, PartitionStatus
+from broker.mirror.status import TEXTS_MAX, PartitionStatus, texts_of
 
 ROUND_MS = 5_000
 REST_FACTOR, REST_MS_MAX = 10, 60_000
@@ -113,6 +113,10 @@ class RunningMirror:
         report = await self.groups.copy([topic.name for topic in self._topics], last=False)
         failed = report.failed | dict.fromkeys(report.running, "it has members here, and is behind the source")
         return [f"the offsets of group {group} are not copied: {reason}" if group else reason for group, reason in failed.items()]
+
+    def gaps(self) -> list[str]:
+        copies = (copy for copy in self.fetcher.copies.values() if copy.gap and copy.partition.leadership()[1])
+        return texts_of((copy.status(self.mirror.paused), copy.gap) for copy in copies)
 
     def partitions(self) -> list[PartitionStatus]:
         return [copy.status(self.mirror.paused) for copy in self.fetcher.copies.values() if copy.partition.leadership()[1]]

@@ -21,6 +21,9 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
     `stopped`: why the copy cannot go on. `warning`: the last records that the source deleted before they were copied.
 
     `copied_ms`: a wall time at which batches arrived. `resumed_offset`: the end of the log when the copy last rested for delete.retention.ms.
+
+    `closings` counts how often a revert has closed or opened the partition, so it is odd while writes are refused. `warned_ms` is the wall time
+    of the warning.
     """
 
     phase: int = COPYING
@@ -34,6 +37,12 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
     warning: str = ""
     copied_ms: int = 0
     resumed_offset: int = 0
+    closings: int = 0
+    warned_ms: int = 0
+
+    @property
+    def closed(self) -> bool:
+        return self.closings % 2 == 1
 
     def last_epoch(self, end_offset: int) -> tuple[int, int]:
         """(leader epoch, offset): that epoch must reach this offset in the source, if our log ends at `end_offset`.

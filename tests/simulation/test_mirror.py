@@ -269,6 +269,7 @@ def test_records_that_the_source_deletes_first_are_reported(move):
     log.start = log.end
     move.pause(False)
     move.wait_for_copy()
+    assert "offsets 16 to 19" in {problem.code: problem.reason for problem in move.cluster.nodes[1].node.health.problems()}["mirror_gap"]
     found = move.promote()
     assert found["promoted"] and found["warnings"] == ["copied-0: the source deleted the offsets 16 to 19 before they were copied"]
 

@@ -19,6 +19,7 @@ def mirror_problems(mirrors: Mapping[str, RunningMirror], node: int) -> Iterator
         found = {
             "mirror_stopped": texts_of((one, one.reason) for one in partitions if one.state is State.STOPPED),
             "mirror_failing": waiting + [text for job in running.jobs for text in job.lasting_problems],
+            "mirror_gap": running.gaps(),
             "mirror_lagging": texts_of((one, behind) for one in partitions if one.state is State.COPYING and (one.lag_ms or 0) > LAGGING_MS),
         }
         for code, texts in found.items():

@@ -165,6 +165,10 @@ def test_tombstones_that_may_be_missed_are_reported(days, offset, warned):
     replica.elect()
     replica.take(batch(offset))
     assert bool(replica.partition.copy_state.warning) == warned
+    replica.copy.out_of_range(20, 30)
+    assert ("deleted keys" if warned else "deleted the offsets") in replica.copy.gap
+    replica.wall_ms += 3_600_000
+    assert bool(replica.copy.gap) == warned
 
 
 def marker(offset, commit):
