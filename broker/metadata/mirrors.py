@@ -43,13 +43,22 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Handover(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where a topic was promoted. Below `ends`, both sides have the same offsets. A revert writes as `producer_id`, and advances `cursors`."""
+    """Where a topic was promoted. Below `ends`, both sides have the same offsets. A revert writes as `producer_id`, and advances `cursors`.
+
+    `closings` is the number that the partitions' logs should have (`broker.mirror.closing`). `time_ms` is the wall time of the promotion.
+    """
 
     topic_id: bytes
     source_id: bytes
     ends: tuple[int, ...]
     cursors: dict[int, Cursor] = {}
     producer_id: int = -1
+    closings: int = 0
+    time_ms: int = 0
+
+    @property
+    def closed(self) -> bool:
+        return self.closings % 2 == 1
 
     def end(self, partition: int) -> int:
         return self.ends[partition] if partition < len(self.ends) else 0

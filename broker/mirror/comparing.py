@@ -48,9 +48,8 @@ async def compare(source: Source, partition: Partition, offset: int, clock: Cloc
         raise SourceError("the source has no such partition")
     start, end = [(await source.offsets({place: leader}, which))[place] for which in (EARLIEST, LATEST)]
     result = Comparison(max(offset, start, partition.log_start_offset), min(end, own_end), missing=max(0, end - max(own_end, start)))
-    if handover is not None and handover.cursors:  # a revert does not keep offsets
-        result.end_offset = min(result.end_offset, handover.end(partition.index))
-        result.missing = max(0, end - handover.cursor(partition.index).source)
+    if handover is not None and handover.cursors:  # a revert does not keep offsets; `Completeness` judges what lies beyond
+        result.end_offset, result.missing = min(result.end_offset, handover.end(partition.index)), 0
     if partition.config.mirror and own_end > end:
         result.difference = f"the copy ends at offset {own_end}, but the source at {end}"
     stop_ms = clock.now_ms() + PART_MS

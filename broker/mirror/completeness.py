@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from broker.errors import KafkaError
 from broker.metadata.image import MetadataImage
-from broker.metadata.mirrors import Mirror, selects
+from broker.metadata.mirrors import Cursor, Mirror, selects
 from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.mirrors import closed_topics, topics_of
 from broker.mirror.connection import SourceError
@@ -17,6 +17,7 @@ from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
 from broker.mirror.following import wanted_topics
 from broker.mirror.positions import GroupOffsets, offset_of, source_groups
+from broker.mirror.returning import ReturnRequest
 from broker.mirror.running import ROUND_MS
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, Topics, leaders_of
@@ -24,6 +25,7 @@ from broker.mirror.status import TEXTS_MAX, partitions_of, texts_of
 
 ARRIVAL_MS, POLL_MS = ROUND_MS + 2_000, 250
 """A mirror that keeps up has copied a change after ARRIVAL_MS."""
+COMPARE_MS = 8_000
 
 
 def lost_topics(image: MetadataImage, mirror: Mirror, pattern: str) -> dict[str, str]:
@@ -56,6 +58,7 @@ class Completeness:
         self._mirror = mirror
         self._source = source
         self._pattern = pattern
+        self._compare_until_ms = self._context.clock.now_ms() + COMPARE_MS
 
     async def missing(self) -> list[str]:
         try:
@@ -79,9 +82,19 @@ class Completeness:
             known = own.get((name, number), 0) if handover is None else handover.cursor(number).source
             if end and handover is not None and is_another_topic(bytes(topics[name].topic_id), handover.source_id):
                 texts.append(f"{name}-{number} was created again in the source, and has records there")
-            elif end > known:
+            elif end > known and (handover is None or end > (known := await self._equal_until((name, number), handover.cursor(number), end))):
                 texts.append(f"{name}-{number} was promoted without the source's offsets {known} to {end - 1}")
         return texts + (await self._groups_behind(names, await source_groups(self._source, set(names)), ends) if with_groups else [])
+
+    async def _equal_until(self, place: Place, cursor: Cursor, end: int) -> int:
+        """The source's offset below which its records are here. A forced promotion or an interrupted revert may have moved more than it stored."""
+        partition = self._context.image().partition(*place)
+        while partition is not None and cursor.source < end and self._context.clock.now_ms() < self._compare_until_ms:
+            found = await self._mirrors.return_records(ReturnRequest(self._mirror.name, partition.group_id, cursor, keep_diverged=False))
+            cursor = found.cursor
+            if found.diverged is not None or found.error:
+                return cursor.source if found.diverged is None else found.diverged
+        return cursor.source
 
     async def _topics(self) -> Topics:
         return {name: topic for name, topic in (await self._source.topics()).items() if selects(self._pattern, name)}
@@ -94,7 +107,10 @@ class Completeness:
         ends = await self._source.offsets(leaders_of(topics[name] for name in names), LATEST)
         stop_ms = clock.now_ms() + (0 if self._mirror.paused else ARRIVAL_MS)
         while True:
-            texts = await self._records_behind(topics, ends) or await self._groups_behind(names, groups, ends)
+            try:
+                texts = await self._records_behind(topics, ends) or await self._groups_behind(names, groups, ends)
+            except KafkaError as error:
+                texts = [error.message]
             if not texts or clock.now_ms() >= stop_ms:
                 return texts
             await sleep(clock, POLL_MS)
@@ -112,10 +128,7 @@ class Completeness:
         return [f"topic {name}, or a partition of it, has no copy here" for name in sorted(absent)] + texts_of(reasons)
 
     async def _groups_behind(self, topics: Sequence[str], theirs: Mapping[str, GroupOffsets], ends: Mapping[Place, int]) -> list[str]:
-        try:
-            ours = await self._mirrors.group_offsets(topics) if theirs else {}
-        except KafkaError as error:
-            return [error.message]
+        ours = await self._mirrors.group_offsets(topics) if theirs else {}
         return [
             f"group {name} has read further in the source than here"
             for name, group in theirs.items()

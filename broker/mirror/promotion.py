@@ -27,7 +27,7 @@ from broker.mirror.status import PartitionStatus, State, by_topic, partitions_of
 
 GLANCE_MS = 1_000
 """How long the source is watched for writes while the copy is still behind."""
-OPEN_MS, POLL_MS = 10_000, 50
+ELECTION_MS, OPEN_MS, POLL_MS = 5_000, 10_000, 50
 
 
 class PromotionRequest(msgspec.Struct, frozen=True):
@@ -85,14 +85,14 @@ class Promotion:
         outcome.topics = sorted({*outcome.earlier, *coming, *(topic.name for topic in copies)})
         if not outcome.topics:
             raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {self._mirror.name} has no such topic")
-        partitions = partitions_of(copies, await self._mirrors.reports(self._mirror.name))
+        partitions = await self._partitions(copies)
         outcome.warnings += texts_of((one, one.warning) for one in partitions)
         if request.force and copies:
             outcome.warnings += _losses(partitions)
         if request.dry_run or (copies and not request.force and not await self._is_complete(partitions)):
             return outcome
         checked = tuple((topic.topic_id, len(topic.partitions)) for topic in copies)
-        handovers = _handovers(copies, partitions) if is_finalized(self._context.image(), RELEASE_0_3) else {}
+        handovers = _handovers(copies, partitions, self._context.wall_time_ms()) if is_finalized(self._context.image(), RELEASE_0_3) else {}
         await self._context.controller.submit(BeginPromotion(self._mirror.name, checked, not request.topics, handovers), INTERNAL_TIMEOUT_MS)
         await self._wait_until_open()
         await self._warn_of_late_writes()
@@ -123,6 +123,16 @@ class Promotion:
             groups = await source_groups(self._source, set(coming))
             warnings += [f"group {name} still has members in the source" for name, group in groups.items() if group.active]
         return coming
+
+    async def _partitions(self, copies: Sequence[TopicImage]) -> list[PartitionStatus]:
+        """A forced promotion waits for an election, too: without a partition's end, it cannot record where the new records begin."""
+        clock = self._context.clock
+        end_ms = clock.now_ms() + (ELECTION_MS if self._request.force else 0)
+        while True:
+            partitions = partitions_of(copies, await self._mirrors.reports(self._mirror.name))
+            if clock.now_ms() >= end_ms or all(one.end_offset is not None for one in partitions):
+                return partitions
+            await sleep(clock, POLL_MS)
 
     def _selected(self) -> list[TopicImage]:
         return [topic for topic in topics_of(self._context.image(), self._mirror.name) if selects(self._request.topics, topic.name)]
@@ -203,10 +213,10 @@ class Promotion:
         self._outcome.missing = late
 
 
-def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus]) -> dict[str, Handover]:
+def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus], now_ms: int) -> dict[str, Handover]:
     """A forced promotion may copy a little more than these ends. A revert finds such records on both sides, and passes over them."""
     ends = {name: tuple(one.end_offset or 0 for one in found) for name, found in by_topic(partitions).items()}
-    return {topic.name: Handover(topic.topic_id, topic.origin.source_id, ends[topic.name]) for topic in copies if topic.origin is not None}
+    return {one.name: Handover(one.topic_id, one.origin.source_id, ends[one.name], time_ms=now_ms) for one in copies if one.origin is not None}
 
 
 def _losses(partitions: Sequence[PartitionStatus]) -> list[str]:

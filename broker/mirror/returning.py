@@ -33,7 +33,10 @@ GZIP = 1
 
 
 class ReturnRequest(msgspec.Struct, frozen=True):
-    """`marks` are offsets of groups here. Without a `producer_id`, records are only compared."""
+    """`marks` are offsets of groups here. Without a `producer_id`, records are only compared.
+
+    Records are sent only while the partition's log has these `closings`, so an attempt that was cancelled sends nothing more.
+    """
 
     mirror: str
     group: bytes
@@ -41,6 +44,7 @@ class ReturnRequest(msgspec.Struct, frozen=True):
     keep_diverged: bool
     producer_id: int = -1
     marks: tuple[int, ...] = ()
+    closings: int = 0
 
 
 class Returned(msgspec.Struct):
@@ -51,6 +55,10 @@ class Returned(msgspec.Struct):
     diverged: int | None = None
     error: str = ""
     warning: str = ""
+
+
+def deleted_text(offset: int, start_offset: int) -> str:
+    return f"the offsets {offset} to {start_offset - 1} were deleted here, and do not reach the source"
 
 
 class Returning:
@@ -77,7 +85,7 @@ class Returning:
                     await self._read()
                 elif result.cursor.source < source_end:
                     await self._compare(leader)
-                elif self._records and self._request.producer_id >= 0 and self._partition.config.closed:
+                elif self._records and self._request.producer_id >= 0 and self._partition.copy_state.closings == self._request.closings:
                     await self._send(leader)
                 else:
                     break
@@ -88,7 +96,7 @@ class Returning:
     async def _read(self) -> None:
         offset, start = self._result.cursor.own, self._partition.log_start_offset
         if offset < start:
-            self._result.warning = f"the offsets {offset} to {start - 1} were deleted here, and do not reach the source"
+            self._result.warning = deleted_text(offset, start)
             self._advance((), start)
             return
         found = await read_own(self._partition, offset, committed=True)

@@ -1,12 +1,12 @@
 """One attempt to give promoted topics back to the source. It works for some seconds, and is repeated until it is done.
 
-The order is: check, close the topics, append records, set the groups whose offsets were passed, store the cursors. So a stored cursor is never
-ahead of the source's records or groups, and any node can continue after a crash.
+The order is: check, close the topics in `__meta` and then in their logs, append records, set the groups whose offsets were passed, store the
+cursors. So a stored cursor is never ahead of the source's records or groups, and any node can continue after a crash.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -16,19 +16,22 @@ from broker.metadata.levels import RELEASE_0_3, check_finalized
 from broker.metadata.mirrors import Cursor, Handover, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, sleep
 from broker.metadata.operations.mirrors import RevertTopics, closed_topics, is_promoting
-from broker.mirror.completeness import own_ends
+from broker.mirror.closing import Door
 from broker.mirror.connection import SourceError
 from broker.mirror.copy import is_another_topic
 from broker.mirror.following import BROKERS_TOPICS
 from broker.mirror.positions import GroupOffsets, Offset, offset_of, source_groups, still_committing
 from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.promotion import refuse_if
-from broker.mirror.returning import Returned, ReturnRequest
+from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
 from broker.mirror.writing import new_producer_id, set_offsets
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
+DOORS_MS, POLL_MS = 3_000, 50
+
+Groups = Mapping[str, GroupOffsets]
 
 
 class RevertRequest(msgspec.Struct, frozen=True):
@@ -73,29 +76,81 @@ class Revert:
         request, outcome = self._request, self._outcome
         self._check_topics()
         self._cursors = {(name, number): self._mirror.handovers[name].cursor(number) for name, number in self._partitions}
-        if request.cancel:
-            if not request.dry_run:
-                await self._store({name: replace(one, producer_id=-1) for name, one in self._handovers().items()}, closed=False)
-                outcome.done = True
-            return outcome
-        source_ends, ends = await self._source_ends(), await own_ends(self._context, self._topics)
-        ours, theirs = await self._idle_groups()
-        if request.dry_run or not self._closed.issuperset(self._topics):
-            await self._begin(source_ends, ours)
-        else:
-            await self._continue(source_ends, ours, theirs)
-        outcome.lag = sum(max(0, ends.get(place, 0) - cursor.own) for place, cursor in self._cursors.items())
-        outcome.records = sum(cursor.sent for cursor in self._cursors.values())
+        if not request.cancel:
+            await self._revert()
+        elif not request.dry_run:
+            await self._cancel()
         if outcome.waiting:
             await sleep(self._context.clock, PAUSE_MS)
         return outcome
+
+    async def _revert(self) -> None:
+        outcome, source_ends = self._outcome, await self._source_ends()
+        closed = all(self._mirror.handovers[name].closed for name in self._topics) and not self._request.dry_run
+        doors = await self._doors(self._is_final if closed else lambda *_: True)
+        self._warn_of_losses(doors)
+        try:
+            ours, theirs = await self._idle_groups()
+            await (self._continue(doors, source_ends, ours, theirs) if closed else self._begin(source_ends, ours))
+        except KafkaError as error:
+            if error.code != ErrorCode.COORDINATOR_NOT_AVAILABLE:
+                raise
+            outcome.waiting.append(error.message)
+        outcome.lag = sum(max(0, door.end_offset - self._cursors[place].own) for place, door in doors.items())
+        outcome.records = sum(cursor.sent for cursor in self._cursors.values())
+
+    async def _cancel(self) -> None:
+        """The revert stays unfinished in `__meta` until all logs are open, so a cancel that is interrupted can be repeated."""
+        outcome, handovers = self._outcome, self._handovers()
+        if any(one.closed for one in handovers.values()):
+            await self._store({name: replace(one, producer_id=-1, closings=one.closings + 1) for name, one in handovers.items() if one.closed})
+            outcome.waiting.append("the topics are being opened")
+            return
+        doors = await self._doors(self._has_moved)
+        left = [place for place in self._partitions if place not in doors or not self._has_moved(place, doors[place])]
+        outcome.waiting += [f"{name}-{number} has no leader here" for name, number in left]
+        if not left:
+            await self._store(handovers, closed=False)
+            await self._doors(lambda _, door: door.open)  # producers do not retry a refusal by a leader whose metadata is late
+            outcome.done = True
+
+    async def _doors(self, ready: Callable[[Place, Door], bool]) -> dict[Place, Door]:
+        """Pass the wishes of `__meta` to the leaders, and wait up to DOORS_MS until all partitions are `ready`."""
+        clock = self._context.clock
+        wishes: dict[bytes, int] = {key: self._mirror.handovers[name].closings for (name, _), key in self._partitions.items()}
+        stop_ms = clock.now_ms() + DOORS_MS
+        while True:
+            found = await self._mirrors.doors(wishes)
+            doors = {place: found[key] for place, key in self._partitions.items() if key in found}
+            if clock.now_ms() >= stop_ms or all(place in doors and ready(place, doors[place]) for place in self._partitions):
+                return doors
+            await sleep(clock, POLL_MS)
+
+    def _has_moved(self, place: Place, door: Door) -> bool:
+        return door.closings == self._mirror.handovers[place[0]].closings
+
+    def _is_final(self, place: Place, door: Door) -> bool:
+        """Whether no leader can add a record to a partition that should be closed."""
+        return self._has_moved(place, door) and door.settled
+
+    def _warn_of_losses(self, doors: Mapping[Place, Door]) -> None:
+        now_ms, compacted = self._context.wall_time_ms(), set()
+        for (name, number), door in doors.items():
+            offset = self._cursors[name, number].own
+            if offset < door.start_offset:
+                self._outcome.warnings.append(f"{name}-{number}: {deleted_text(offset, door.start_offset)}")
+            if offset < door.end_offset and 0 <= door.tombstone_ms < now_ms - self._mirror.handovers[name].time_ms:
+                compacted.add(name)
+        text = "was promoted more than delete.retention.ms ago, so compaction may have removed tombstones, and the source keeps those deleted keys"
+        self._outcome.warnings += [f"topic {name} {text}" for name in sorted(compacted)]
 
     def _check_topics(self) -> None:
         image, mirror, outcome = self._context.image(), self._mirror, self._outcome
         check_finalized(image, RELEASE_0_3, "A revert")
         if not outcome.topics:
             kind = "unfinished revert" if self._request.cancel else "promoted topic"
-            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {mirror.name} has no such {kind}")
+            back = "".join(f"; topic {name} is back in the source" for name in sorted(self._closed) if selects(self._request.topics, name))
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {mirror.name} has no such {kind}{back}")
         for name, topic in self._topics.items():
             if name not in mirror.handovers:
                 refuse_if([f"topic {name} was promoted before the upgrade to 0.3.0 was finalized"], "where its new records begin is unknown")
@@ -132,8 +187,7 @@ class Revert:
 
     async def _own_groups(self) -> dict[str, GroupOffsets]:
         groups = await self._mirrors.group_offsets(list(self._topics))
-        own = {name: {place: one for place, one in group.offsets.items() if not one.copied} for name, group in groups.items()}
-        return {name: replace(group, offsets=own[name]) for name, group in groups.items() if own[name] or group.active}
+        return {name: group for name, group in groups.items() if group.active or not all(one.copied for one in group.offsets.values())}
 
     async def _check_quiet(self, before: Mapping[str, GroupOffsets]) -> None:
         moving = still_committing(before, await self._own_groups())
@@ -153,25 +207,27 @@ class Revert:
         except SourceError as error:
             self._outcome.waiting.append(str(error))
             return
-        await self._store({name: replace(one, producer_id=producer_id) for name, one in self._handovers().items() if name not in self._closed})
+        opened = {name: one for name, one in self._handovers().items() if not one.closed}
+        await self._store({name: replace(one, producer_id=producer_id, closings=one.closings + 1) for name, one in opened.items()})
         self._outcome.waiting.append("the topics are being closed")
 
-    async def _continue(self, source_ends: Mapping[Place, int], ours: Mapping[str, GroupOffsets], theirs: Mapping[str, GroupOffsets]) -> None:
-        outcome, clock, ends = self._outcome, self._context.clock, await self._mirrors.closed_ends()
+    async def _continue(self, doors: Mapping[Place, Door], source_ends: Mapping[Place, int], ours: Groups, theirs: Groups) -> None:
+        outcome, clock = self._outcome, self._context.clock
         readers: dict[Place, dict[str, int]] = {}
         for name, group in ours.items():
             for place, one in group.offsets.items():
-                readers.setdefault(place, {})[name] = one.offset
+                if not one.copied or offset_of(theirs, name, place) < 0:  # the source lets the offsets of a group that has left expire
+                    readers.setdefault(place, {})[name] = one.offset
         changes: dict[str, dict[Place, Offset]] = {}
         stop_ms, settled = clock.now_ms() + ATTEMPT_MS, True
-        for place, key in self._partitions.items():
-            if key not in ends:
+        for place in self._partitions:
+            if place not in doors or not self._is_final(place, doors[place]):
                 outcome.waiting.append(f"{place[0]}-{place[1]} has an open transaction, or no leader here")
                 continue
-            cursor, handover = self._cursors[place], self._mirror.handovers[place[0]]
-            marks = {name: min(offset, ends[key]) for name, offset in readers.get(place, {}).items()}
+            cursor, handover, end = self._cursors[place], self._mirror.handovers[place[0]], doors[place].end_offset
+            marks = {name: min(offset, end) for name, offset in readers.get(place, {}).items()}
             translated = {cursor.own: cursor.source}
-            if (cursor.own, cursor.source) != (ends[key], source_ends[place]):
+            if (cursor.own, cursor.source) != (end, source_ends[place]):
                 settled = False
                 if clock.now_ms() < stop_ms:
                     returned = await self._return(place, handover.producer_id, tuple(marks.values()))
@@ -194,7 +250,8 @@ class Revert:
 
     async def _return(self, place: Place, producer_id: int = -1, marks: tuple[int, ...] = ()) -> Returned:
         keep, outcome, name = self._request.keep_diverged, self._outcome, f"{place[0]}-{place[1]}"
-        request = ReturnRequest(self._mirror.name, self._partitions[place], self._cursors[place], keep, producer_id, marks)
+        closings = self._mirror.handovers[place[0]].closings
+        request = ReturnRequest(self._mirror.name, self._partitions[place], self._cursors[place], keep, producer_id, marks, closings)
         found = await self._mirrors.return_records(request)
         if found.diverged is not None:
             text = f"{name} has changed in the source: its records from offset {found.diverged} on are not here"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -13,6 +13,7 @@ from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.mirrors import EndPromotion, find_mirror, is_promoting
+from broker.mirror.closing import Door, move_doors
 from broker.mirror.comparing import Comparison, compare
 from broker.mirror.connection import SourceError
 from broker.mirror.context import MirrorContext
@@ -27,7 +28,7 @@ from broker.partition.partition import Partition
 from wal.entry import GroupId
 
 METHOD_REPORT, METHOD_PROMOTED, METHOD_GROUPS, METHOD_COMPARE = "mirror.report", "mirror.promoted", "mirror.groups", "mirror.compare"
-METHOD_OFFSETS, METHOD_CLOSED, METHOD_RETURN = "mirror.offsets", "mirror.closed", "mirror.return"
+METHOD_OFFSETS, METHOD_DOORS, METHOD_RETURN = "mirror.offsets", "mirror.doors", "mirror.return"
 QUICK_MS, SLOW_MS = 3_000, 45_000
 
 _Answer = TypeVar("_Answer")
@@ -48,7 +49,7 @@ class Mirrors:
             METHOD_GROUPS: self._serve_groups,
             METHOD_COMPARE: self._serve_compare,
             METHOD_OFFSETS: self._serve_offsets,
-            METHOD_CLOSED: self._serve_closed,
+            METHOD_DOORS: self._serve_doors,
             METHOD_RETURN: self._serve_return,
         }
         for name, method in self._methods.items():
@@ -77,7 +78,9 @@ class Mirrors:
         for running in self.running.values():
             running.run()
         for partition in self._being_promoted():
-            if (writer := partition.copy_writer()) is not None:
+            if partition.config.closed and partition.copy_state.closed:  # a reverted topic was restored after its mirror was deleted
+                partition.propose_closing(partition.copy_state.closings + 1)
+            elif (writer := partition.copy_writer()) is not None:
                 writer.promote()
         if self._promoting and self.context.controller.controller_id == self.context.node_id:
             self._ending.maybe_start(at_once=True)
@@ -118,9 +121,9 @@ class Mirrors:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "a coordinator of groups here does not answer, or runs an older version")
         return {name: group for one in answers for name, group in one.groups.items()}
 
-    async def closed_ends(self) -> dict[bytes, int]:
-        """The ends of the partitions whose leaders refuse writes, and have no write or transaction under way."""
-        return {group: end for ends in await self._ask_all(METHOD_CLOSED, None, dict[bytes, int], QUICK_MS) for group, end in ends.items()}
+    async def doors(self, wishes: Mapping[bytes, int]) -> dict[bytes, Door]:
+        """See `move_doors`."""
+        return {group: door for doors in await self._ask_all(METHOD_DOORS, wishes, dict[bytes, Door], QUICK_MS) for group, door in doors.items()}
 
     async def return_records(self, request: ReturnRequest) -> Returned:
         """The partition's leader appends the next part of it to the source."""
@@ -150,7 +153,11 @@ class Mirrors:
         return _encode(report)
 
     async def _serve_promoted(self, _sender: int, _payload: bytes) -> bytes:
-        return _encode([one.group_id for one in self._being_promoted() if one.copy_state.phase == PROMOTED])
+        def is_open(partition: Partition) -> bool:
+            state = partition.copy_state
+            return partition.leadership()[1] and not state.closed if partition.config.closed else state.phase == PROMOTED
+
+        return _encode([one.group_id for one in self._being_promoted() if is_open(one)])
 
     async def _serve_groups(self, _sender: int, payload: bytes) -> bytes:
         name, topics = _decode(payload, type=tuple[str, list[str]])
@@ -176,9 +183,8 @@ class Mirrors:
         except KafkaError:
             return _encode(OwnGroups(0, {}))  # the asking node reports the missing shards
 
-    async def _serve_closed(self, _sender: int, _payload: bytes) -> bytes:
-        closed = [one for one in self.context.partitions.values() if one.config.closed and one.leadership()[1]]
-        return _encode({one.group_id: one.high_watermark for one in closed if one.last_stable_offset == one.group.log.next_offset})
+    async def _serve_doors(self, _sender: int, payload: bytes) -> bytes:
+        return _encode(move_doors(self.context.partitions, _decode(payload, type=dict[bytes, int])))
 
     async def _serve_return(self, _sender: int, payload: bytes) -> bytes:
         request = _decode(payload, type=ReturnRequest)

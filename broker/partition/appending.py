@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final
 
 import crc32c
+from msgspec.structs import replace
 
 from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult
@@ -81,6 +82,8 @@ class Appender:
     offset after the last proposed batch. `pending_bytes` is the total size of the pending batches, as reported to `pending_bytes_changed`."""
 
     __slots__ = (
+        "_closing_due",
+        "_closings_wanted",
         "_context",
         "_expired",
         "_expiry",
@@ -137,6 +140,8 @@ class Appender:
         self._isr = InSyncReplicas()
         self._expiry = ProducerExpiry()
         self._expired: list[int] = []
+        self._closings_wanted = 0
+        self._closing_due = False
         self._log_start_wanted = 0
         self.tier_command = b""
         self._log_start_proposed = 0
@@ -247,7 +252,7 @@ class Appender:
             done(AppendResult(ErrorCode.NONE))  # the transaction's records were refused, and a marker would take an offset of the source
             return
         records = memoryview(marker_batch(marker, self._context.wall_time_ms()))
-        refusal = self._refusal(len(records), -1)
+        refusal = self._refusal(len(records), -1, marker=True)
         if refusal is not None:
             done(refusal)
             return
@@ -276,12 +281,15 @@ class Appender:
         self._push(_Pending(records, base_offset, 1, 1))
         self._waiting_commit.add(WaitingAppend(next_offset, base_offset, -1, done))
 
-    def _refusal(self, size: int, acks: int, full: Callable[[], bool] | None = None) -> AppendResult | None:
-        """Return the error if nothing can be appended now, without looking at the records. `full`: whether there is no room for them."""
+    def _refusal(self, size: int, acks: int, full: Callable[[], bool] | None = None, marker: bool = False) -> AppendResult | None:
+        """Return the error if nothing can be appended now, without looking at the records. `full`: whether there is no room for them.
+
+        A closed partition accepts a `marker`, because a revert waits for the end of its transactions.
+        """
         group = self.group
         if not (self.leading and group.serving):
             return NOT_LEADER
-        if self.config.closed:
+        if (self.config.closed or self.copy_state.closings & 1) and not marker:
             return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "kraft-ctl mirror revert has closed the topic; write to the source"))
         if self.config.mirror and self.copy_state.phase != PROMOTED:
             text = f"the topic is a read-only copy of another cluster; write there, or open it with: kraft-ctl mirror promote {self.config.mirror}"
@@ -397,7 +405,7 @@ class Appender:
         self._maybe_drop_refused()
         command = self._next_command()
         if command is not None:
-            if self._pending or self.tier_command:
+            if self._pending or self.tier_command or self._closing_due:
                 self.group.mark_dirty()
             return Proposal(EntryKind.COMMAND, (command,), len(command), crc32c.crc32c(command), 0)
         if not self._pending:
@@ -466,6 +474,9 @@ class Appender:
         if self.tier_command:
             command, self.tier_command = self.tier_command, b""
             return command
+        if self._closing_due:
+            self._closing_due = False
+            return encode_command(replace(self.copy_state, closings=self._closings_wanted))
         if self._expired:
             overlay = self._producers.overlay
             opened = self._producers.transactions.open
@@ -475,13 +486,19 @@ class Appender:
                 return encode_command(ExpireProducers(silent))
         return None
 
+    def propose_closing(self, closings: int) -> None:
+        """See `Partition.propose_closing`."""
+        if self.leading and self.copy_state.closings < closings >= self._closings_wanted:
+            self._closings_wanted, self._closing_due = closings, True
+            self.group.mark_dirty()
+
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """Delete the records below `offset` (-1: below the high watermark). Calls `done(error, log start offset)` when this is committed and
         applied."""
         if not (self.leading and self.group.serving):
             done(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)
             return
-        if self.config.closed or (self.config.mirror and self.copy_state.phase != PROMOTED):
+        if self.config.closed or self.copy_state.closed or (self.config.mirror and self.copy_state.phase != PROMOTED):
             done(ErrorCode.POLICY_VIOLATION, -1)  # the log start follows the source, for retention too
             return
         if offset == -1:
@@ -601,6 +618,7 @@ class Appender:
         never_proposed = self._pending[0].base_offset if self._pending else self._proposed_end
         waiting = [*self._waiting_commit.take_all(), *self._waiting_flush.take_all(), *(item[1] for item in self._waiting_isr)]
         self.tier_command = b""
+        self._closing_due = False
         starts, self._log_start_waiting = self._log_start_waiting, []
         self._waiting_isr.clear()
         self._flush_bounds.clear()

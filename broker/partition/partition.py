@@ -214,6 +214,10 @@ class Partition:
         """As applied."""
         return self._appender.copy_state
 
+    def propose_closing(self, closings: int) -> None:
+        """On the leader, raise `copy_state.closings`. The command may get lost, so call this until it shows there."""
+        self._appender.propose_closing(closings)
+
     def copy_writer(self) -> CopyWriter | None:
         """The writer of this term, if this replica leads a partition of a mirror."""
         if self._copy_writer is None and self._appender.leading and self._appender.config.mirror:
@@ -336,8 +340,8 @@ class Partition:
     def _apply_copy_state(self, state: CopyState) -> None:
         """The source's producers are forgotten at the promotion, because this cluster gives out the same ids. Also when the source has deleted
         records that we lack: their markers may have been among them."""
-        self._appender.copy_state = state
-        if state.phase == PROMOTED or state.start_offset > self._marks.high_watermark:
+        before, self._appender.copy_state = self._appender.copy_state, state
+        if state.phase == PROMOTED != before.phase or state.start_offset > self._marks.high_watermark:
             self._producers.restore({}, TransactionIndex((), self._producers.transactions.aborted))
 
     def _move_log_start(self, offset: int) -> None:

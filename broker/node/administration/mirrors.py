@@ -49,6 +49,7 @@ _SEE_PAGE = "see docs/guides/mirrors.md"
 _CODES = {
     ErrorCode.UNSUPPORTED_VERSION: ("older_version", "see docs/operations/upgrade.md"),
     ErrorCode.REQUEST_TIMED_OUT: ("timeout", "see kraft-ctl mirror list before you try again"),
+    ErrorCode.COORDINATOR_NOT_AVAILABLE: ("refused", "try again; if it lasts, see kraft-ctl health"),
     ErrorCode.RESOURCE_NOT_FOUND: ("not_found", "see kraft-ctl mirror list"),
     ErrorCode.DUPLICATE_RESOURCE: ("exists", "choose another name"),
     ErrorCode.POLICY_VIOLATION: ("refused", _SEE_PAGE),

@@ -1,0 +1,241 @@
+"""Whole nodes give a promoted topic back to a simulated source, while they are killed, frozen and cut off.
+
+`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1).
+"""
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from broker.coordinator.groups.offsets import CommitRequest
+from broker.coordinator.groups.records import StoredOffset
+from broker.errors import ErrorCode
+from broker.mirror.reverting import RevertRequest
+from broker.partition.partition import Partition
+from broker.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
+from broker.records.batch import HEADER, TRANSACTIONAL_BIT
+from broker.records.builder import build_batch
+from broker.records.control import Marker
+from broker.records.reader import Record, read_batch
+from tests.simulation.test_mirror import begin  # noqa: F401
+from tests.simulation.test_tasks import SEEDS
+from tests.simulation.whole.events import Events
+from tests.simulation.whole.process import WALL_MS
+from tests.simulation.whole.source import GROUP, TOPIC
+
+
+class Writes:
+    """The requests of a revert, for a `SimSource`. It checks sequence numbers like Kafka."""
+
+    def __init__(self, source):
+        self.source, self.ids, self.batches = source, count(5000), {}
+        self.after_append = lambda: None
+        self.commit_error = 0
+        served = (
+            (produce.ProduceRequest, 9, self.produce),
+            (init_producer_id.InitProducerIdRequest, 4, lambda _: init_producer_id.InitProducerIdResponse(producer_id=next(self.ids))),
+            (find_coordinator.FindCoordinatorRequest, 3, lambda _: find_coordinator.FindCoordinatorResponse(node_id=1)),
+            (offset_commit.OffsetCommitRequest, 8, self.commit),
+        )
+        source._served.update({one[0].api_key: one for one in served})
+
+    def produce(self, request):
+        (data,) = request.topic_data[0].partition_data
+        log, (*_, producer, _, first, records) = self.source.logs[data.index], HEADER.unpack_from(data.records)
+        known, span = self.batches.setdefault((data.index, producer), {}), (first, first + records)
+        if span not in known and (not known or first == max(known)[1]):
+            known[span] = log.end
+            log.append(bytearray(data.records))
+            self.after_append()
+        error = 0 if span in known else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+        result = produce.PartitionProduceResponse(index=data.index, error_code=error, base_offset=known.get(span, -1))
+        return produce.ProduceResponse(responses=[produce.TopicProduceResponse(name=TOPIC, partition_responses=[result])])
+
+    def commit(self, request):
+        results = []
+        for one in request.topics[0].partitions:
+            if not self.commit_error:
+                self.source.logs[one.partition_index].committed = one.committed_offset
+            results.append(offset_commit.OffsetCommitResponsePartition(partition_index=one.partition_index, error_code=self.commit_error))
+        return offset_commit.OffsetCommitResponse(topics=[offset_commit.OffsetCommitResponseTopic(name=TOPIC, partitions=results)])
+
+
+class Moved:
+    """A promoted topic with two partitions. `acknowledged` has the values that clients have written here, by partition and offset."""
+
+    def __init__(self, move):
+        self.move, self.nodes, self.logs = move, move.cluster.nodes, move.source.logs
+        self.writes, self.values = Writes(move.source), (b"%d" % number for number in count())
+        self.acknowledged = [{}, {}]
+        for log in self.logs:
+            move.write(log, 3)
+        move.create()
+        move.wait_for_copy()
+        move.wait(lambda: move.promote().get("promoted"))
+        move.wait(lambda: not move.cluster.why_not_settled())
+
+    def leader(self, number):
+        group = self.move.groups[number]
+        return self.move.wait(lambda: [one for one in self.nodes.values() if one.serving and one.partitions[group].leadership()[1]])[0]
+
+    def call(self, number, work):
+        """Run `work(partition, done)` on the leader, and return its result."""
+        process, results = self.leader(number), []
+        process.clock.run(lambda: work(process.partitions[self.move.groups[number]], lambda *found: results.append(found[0])))
+        return self.move.wait(lambda: results)[0]
+
+    def append(self, number, partition, done=lambda _: None, producer=(-1, -1, -1)):
+        value = next(self.values)
+
+        def answered(result):
+            if not result.error:
+                self.acknowledged[number][result.base_offset] = value
+            done(result)
+
+        partition.append(memoryview(build_batch([Record(0, WALL_MS, b"k", value)], producer=producer)), -1, answered)
+
+    def write(self, number, **flags):
+        return self.call(number, lambda partition, done: self.append(number, partition, done, **flags)).error
+
+    def keep_writing(self):
+        """A producer that nobody has stopped tries every replica."""
+        for number, group in enumerate(self.move.groups):
+            for process in self.nodes.values():
+                if process.serving and (partition := process.partitions.get(group)):
+                    process.clock.run(lambda number=number, partition=partition: self.append(number, partition))
+        self.move.scheduler.at(250_000, self.keep_writing)
+
+    def commit(self, offsets):
+        ((process, machine),) = [(one, machine) for one in self.nodes.values() for machine in one.member.coordination.groups.leading()]
+        topic_id, results = process.image.topics[TOPIC].topic_id, []
+        stored = {(TOPIC, number): StoredOffset(offset, -1, "", -1, -1, topic_id) for number, offset in offsets.items()}
+        process.clock.run(lambda: machine.commit(CommitRequest(GROUP, -1, "", None, stored), results.append, results.append))
+        assert not any(self.move.wait(lambda: results)[0].values())
+
+    def attempt(self, **flags):
+        return self.move.ask("revert", "old", RevertRequest(quiet_ms=100, **flags))
+
+    def revert(self, **flags):
+        """An answer may be lost, so a refusal because all is back counts, too."""
+        self.move.wait(lambda: (found := self.attempt(**flags)).get("done") or "is back in the source" in found.get("error", ""))
+
+    def check(self):
+        """The source has each record of this cluster once, in order. That includes all that were acknowledged."""
+        for number, log in enumerate(self.logs):
+            ours = [record for base, rest in self.move.batches(number) for record in read_batch(restored(base, rest))]
+            theirs = [record for one in log.batches for record in read_batch(one.data)]
+            assert [record.value for record in theirs] == [record.value for record in ours]
+            assert self.acknowledged[number].items() <= {record.offset: record.value for record in ours}.items()
+
+
+def restored(base_offset, rest):
+    return base_offset.to_bytes(8) + (len(rest) + 4).to_bytes(4) + bytes(4) + rest
+
+
+@pytest.fixture
+def moved(begin, monkeypatch):  # noqa: F811
+    async def at_once(function, *arguments):
+        return function(*arguments)
+
+    def moved(seed=2, nodes=1, **settings):
+        move = begin(seed, nodes, (0, 0))
+        move.source.settings.update({name.replace("_", "."): value for name, value in settings.items()})
+        return Moved(move)
+
+    monkeypatch.setattr(asyncio, "to_thread", at_once)
+    return moved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+def test_an_operator_who_hesitates_among_faults(moved, seed):
+    moved = moved(seed, 3)
+    move, events = moved.move, Events(moved.move.cluster)
+    moved.keep_writing()
+    move.run_for(3)
+    offsets = {number: move.random.choice(sorted(found)) for number, found in enumerate(moved.acknowledged)}
+    moved.commit(offsets)
+
+    def after_append():
+        """The node that has sent the records, or the one that would store the cursor, dies before the answer."""
+        if events.active and move.random.random() < 0.5:
+            move.scheduler.at(1, events.kill)
+
+    moved.writes.after_append = after_append
+    events.kinds = [events.kill, events.kill_all, events.freeze, events.isolate, events.restart_orderly, *[lambda: None] * 14]
+    events.start()
+    for _ in range(2):
+        move.wait(lambda: moved.attempt() and move.status().get("closed_topics"))
+        if move.random.random() < 0.5 and moved.attempt().get("done"):
+            break
+        if not move.wait(lambda: move.status().get("name") and move.status()).get("promoted_topics", True):
+            break
+        move.wait(lambda: (found := moved.attempt(cancel=True)).get("done") or "no such unfinished" in found.get("error", ""))
+        move.run_for(2)
+    moved.revert()
+    events.heal()
+    move.wait(lambda: not move.cluster.why_not_settled())
+    move.run_for(2)
+    moved.check()
+    assert [log.committed for log in moved.logs] == list(offsets.values())
+
+
+@pytest.mark.slow
+def test_a_new_leader_with_old_metadata_refuses_writes(moved, monkeypatch):
+    moved = moved(nodes=3)
+    assert not moved.write(0)
+    first, configure = moved.leader(0), Partition.configure
+    stale = [one.partitions[moved.move.groups[0]] for one in moved.nodes.values() if one is not first]
+    monkeypatch.setattr(Partition, "configure", lambda self, config: self in stale or configure(self, config))
+    moved.revert()
+    first.crash()
+    assert moved.write(0) == moved.call(0, lambda partition, done: partition.advance_log_start(1, done)) == ErrorCode.POLICY_VIOLATION
+    moved.check()
+
+
+def test_a_transaction_that_is_open_at_the_closing_can_end(moved):
+    moved = moved()
+
+    def begin_transaction(partition, done):
+        partition._appender._gate = type("Gate", (), {"is_verified": lambda *_: True, "ended": lambda *_: None})()
+        partition.append_prepared([build_batch([Record(0, WALL_MS, b"k", b"late")], producer=(9, 0, 0), attributes=TRANSACTIONAL_BIT)], done)
+
+    assert not moved.call(0, begin_transaction).error
+    moved.move.wait(lambda: "open transaction" in str(moved.attempt()["waiting"]))
+    assert not moved.call(0, lambda partition, done: partition.append_marker(Marker(9, 0, 0, True), done)).error
+    moved.revert()
+    assert [record.value for record in read_batch(moved.logs[0].batches[-1].data)] == [b"late"]
+
+
+def test_a_revert_that_is_cancelled_after_records_were_sent(moved):
+    moved = moved()
+    assert not moved.write(0, producer=(9, 0, 0))
+    moved.commit({0: 4})
+    moved.writes.commit_error = ErrorCode.GROUP_AUTHORIZATION_FAILED
+    moved.move.wait(lambda: "GROUP_AUTHORIZATION_FAILED" in str(moved.attempt()["waiting"]))
+    moved.revert(cancel=True)
+    assert moved.move.ask("checked_status", "old", "")["missing"] == []
+    assert moved.write(0, producer=(9, 0, 5)) and not moved.write(0, producer=(9, 0, 1))  # the producer is still known
+    moved.writes.commit_error = 0
+    moved.revert()
+    moved.check()
+    assert moved.logs[0].committed == 4
+
+
+def test_offsets_that_have_expired_in_the_source_come_back(moved):
+    moved = moved()
+    moved.commit({0: 2})
+    for log in moved.logs:
+        log.committed = -1
+    moved.revert()
+    assert [log.committed for log in moved.logs] == [2, 0]
+
+
+def test_what_cannot_go_back_is_named_before_the_closing(moved):
+    moved = moved(cleanup_policy="compact,delete", delete_retention_ms="5000")
+    assert not moved.write(1) and moved.attempt(dry_run=True)["warnings"] == []
+    assert not moved.call(1, lambda partition, done: partition.advance_log_start(4, done))
+    moved.move.run_for(5)
+    deleted, tombstones = moved.attempt(dry_run=True)["warnings"]
+    assert deleted == "copied-1: the offsets 3 to 3 were deleted here, and do not reach the source" and "deleted keys" in tombstones
