@@ -70,13 +70,17 @@ def key(kind: Kind, default: _V, doc: str, low: int = 0, high: int = 2**63 - 1, 
 
 
 class Seed(NamedTuple):
-    """A seed node: its id and the "host:port" of its Raft listener."""
+    """A seed node: its id and the "host:port" of its Raft listener. A negative id is not known until the node answers."""
 
     node_id: int
     address: str
 
+    @property
+    def name(self) -> str:
+        return str(self.node_id) if self.node_id >= 0 else f"at {self.address}"
+
     def __str__(self) -> str:
-        return f"{self.node_id}@{self.address}"
+        return f"{self.node_id if self.node_id >= 0 else '?'}@{self.address}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +195,22 @@ class ListenerConfig:
 PLAIN_LISTENER = ListenerConfig()
 
 
+@dataclass(frozen=True, slots=True, repr=False)
+class Peers:
+    """Who is a node. With `user`, this node logs in, and callers need one of `passwords`.
+
+    With `principal_rules`, a certificate must name one of `super_users`, or the same user as this node's. That is not checked if the trust store is
+    only for nodes, and this node is no super user.
+    """
+
+    user: str = ""
+    password: str = ""
+    passwords: dict[str, str] = field(default_factory=dict)
+    principal_rules: str = ""
+    super_users: tuple[str, ...] = ()
+    trust_is_shared: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class NetworkConfig:
     """Network between nodes. Invariant: max_message_size_bytes > max_snapshot_chunk_size_bytes."""
@@ -211,6 +231,15 @@ class NetworkConfig:
     keepalive_timeout_ms: int = key(Kind.MS, 5_000, "Time without a response to a ping after which the connection is closed.", 100, 3_600_000)
     tls_mode: str = key(Kind.TEXT, "require", "accept, then prefer: steps on the way to TLS.", choices=("accept", "prefer", "require"))
     tls: TlsConfig | None = None
+    peers: Peers | None = None
+
+    @property
+    def logs_in(self) -> bool:
+        return self.peers is not None and bool(self.peers.user)
+
+    @property
+    def needs_certificates(self) -> bool:
+        return self.tls is not None and not (self.tls.stores is not None and self.tls.stores.certificate_optional)
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,10 @@ def run(config: NodeConfig, url: str) -> None:
     """Restore, if this node creates the cluster and has not done so yet. Raises StartError."""
     directory, creator = config.data_dir, min((seed.node_id for seed in config.seeds), default=config.node_id)
     report, heading = directory / REPORT_FILE, f"Restored from {url}\n"
+    if creator < 0:
+        raise StartError(
+            Exit.USAGE, "--restore-from needs the ids of all nodes; for this start, write them in controller.quorum.voters or seed_nodes"
+        )
     if config.node_id != creator:
         print(f"Node {creator} restores the backup if it has --restore-from; this node only joins it.", file=sys.stderr)
         return

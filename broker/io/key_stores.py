@@ -63,7 +63,8 @@ def as_pem(config: TlsConfig) -> tuple[bytes, bytes, bytes]:
 
     own = _with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False, key_password=stores.key_password))
     key = load_pem_private_key(own.encode(), (stores.key_password or stores.password).encode() if "ENCRYPTED" in own else None)
-    return certificates_of(config, trust=True), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), _certificates(own)
+    authorities = certificates_of(config, trust=True) if config.checks_clients else b""
+    return authorities, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), _certificates(own)
 
 
 def certificates_of(config: TlsConfig, trust: bool) -> bytes:

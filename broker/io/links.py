@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
-from broker.config import NodeConfig, TlsConfig
+from broker.config import NetworkConfig, NodeConfig
 from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
 from raft.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
@@ -49,14 +49,13 @@ Connect = Callable[[NodeConfig, int, Random, Fatal], Transport]
 
 def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fatal) -> Transport:
     """The network of a real node. Imports gRPC, which takes long."""
-    from raft.transport import drop_removed_switch
+    from raft.transport import drop_removed_switch, options
     from raft.transport.network import GrpcNetwork
-    from raft.transport.options import NetworkConfig
     from raft.wire import NodeIdentity
 
     drop_removed_switch()
     network = config.network
-    settings = NetworkConfig(
+    settings = options.NetworkConfig(
         listen=join_address(config.raft_host, config.raft_port),
         connections_max=descriptors_for_peers(raise_descriptor_limit()),
         connect_timeout_ms=network.connect_timeout_ms,
@@ -65,24 +64,30 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         snapshot_chunk_bytes=config.raft.max_snapshot_chunk_size_bytes,
         keepalive_time_ms=network.keepalive_interval_ms,
         keepalive_timeout_ms=network.keepalive_timeout_ms,
-        **_credentials(network.tls, network.tls_mode),
+        **_credentials(network),
     )
     return GrpcNetwork(NodeIdentity(b"", config.node_id, incarnation), settings, random, fatal)
 
 
-def _credentials(tls: TlsConfig | None, mode: str = "require") -> dict[str, Any]:
-    """Both sides of a connection need a certificate of the same authorities."""
-    if tls is None:
-        return {}
+def _credentials(network: NetworkConfig) -> dict[str, Any]:
+    """The transport's settings for TLS and logins."""
+    peers, uses = network.peers, network.tls_mode != "accept"
+    found: dict[str, Any] = {"accepts_plain": network.tls_mode != "require"}
+    if peers is not None and peers.user:
+        found |= {"login": (peers.user, peers.password) if uses else None, "passwords": peers.passwords}
+    if network.tls is None:
+        return found
     import grpc
 
     from broker.io.key_stores import as_pem
+    from broker.security.node_certificates import certificate_refusal
 
-    authorities, key, certificate = as_pem(tls)
-    return {
-        "channel_credentials": grpc.ssl_channel_credentials(authorities, key, certificate) if mode != "accept" else None,
-        "accepts_plain": mode != "require",
-        "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities, require_client_auth=True),
+    authorities, key, certificate = as_pem(network.tls)
+    needed = network.needs_certificates
+    return found | {
+        "channel_credentials": grpc.ssl_channel_credentials(authorities or None, key, certificate) if uses else None,
+        "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities if needed else None, require_client_auth=needed),
+        "certificate_refusal": peers and certificate_refusal(peers, certificate),
     }
 
 
@@ -209,7 +214,7 @@ class Links:
     async def _call(self, target: int | str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         if self._network is None:
             raise ConnectionError("this node is not part of a cluster (cluster.enabled is false)")
-        from raft.transport.options import WRONG_CLUSTER_CODE, RemoteError, UnreachableError
+        from raft.transport.options import REFUSED_CODE, WRONG_CLUSTER_CODE, RemoteError, UnreachableError
 
         try:
             return await self._network.call(target, method, payload, timeout_ms)
@@ -218,4 +223,5 @@ class Links:
                 raise TimeoutError(str(error)) from error
             raise ConnectionRefusedError(str(error)) from error
         except RemoteError as error:
-            raise (ConnectionAbortedError if error.code == WRONG_CLUSTER_CODE else ConnectionError)(error.text) from error
+            kinds: dict[int, type[OSError]] = {WRONG_CLUSTER_CODE: ConnectionAbortedError, REFUSED_CODE: PermissionError}
+            raise kinds.get(error.code, ConnectionError)(error.text) from error

@@ -65,12 +65,14 @@ class Joining:
         self._joiner = Joiner(
             self._registration(), links.seeds, base.identities, links.call_address, links.why_unreachable, base.clock, base.random_id
         )
-        self._addresses = AddressBook(base.node_id, {seed.node_id: seed.address for seed in links.seeds})
+        self._addresses = AddressBook(base.node_id, {seed.node_id: seed.address for seed in links.seeds if seed.node_id >= 0})
 
     def serve_peers(self) -> None:
         """Serve requests of other nodes that join, also while this node has no cluster yet."""
         base = self._base
-        handler = JoinHandler(base.machine, base.controller, lambda: self._identity, base.links.seeds, self._members, self._add_learner, self._found)
+        handler = JoinHandler(
+            base.machine, base.controller, lambda: self._identity, self._joiner.seeds, self._members, self._add_learner, self._found
+        )
 
         async def info(_sender: int, _payload: bytes) -> bytes:
             return handler.info(base.node_id)

@@ -59,7 +59,7 @@ async def check_not_older(base: NodeBase) -> None:
         if missing := answer.missing_in(base.incarnation, store.flushed_number, damaged):
             base.identities.save(as_retired(identity))
             raise DataDirectoryError(
-                f"this data directory is out of date: node {seed.node_id} knows of {missing} of node {base.node_id}. It is an older copy, or its "
+                f"this data directory is out of date: node {seed.name} knows of {missing} of node {base.node_id}. It is an older copy, or its "
                 "disk has lost writes. It lacks votes and records that the node has acknowledged. Start the node with its newest directory; "
                 f"if that is lost, run kraft-ctl unregister {base.node_id} and start it with an empty one"
             )

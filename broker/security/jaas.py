@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
 
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 _STANDARD_MODULES = ("org.apache.kafka.common.security.", "com.sun.security.auth.module.Krb5LoginModule")
@@ -29,26 +30,52 @@ def plain_users(text: str) -> dict[str, str]:
     if module != PLAIN_MODULE:
         raise ValueError(f'sasl.jaas.config of PLAIN is not valid, or has another module; write {PLAIN_MODULE} required user_NAME="PASSWORD" and ";"')
     users = {name.removeprefix("user_"): value for name, value in options.items() if name.startswith("user_")}
-    if any(re.search(r"\$\{[^}:]+:[^}]*\}", password) for password in users.values()):
+    check_no_placeholder(users.values())
+    return users
+
+
+def check_no_placeholder(passwords: Iterable[str]) -> None:
+    if any(re.search(r"\$\{[^}:]+:[^}]*\}", password) for password in passwords):
         raise ValueError("sasl.jaas.config has a placeholder of config.providers, which would become the password; write the password itself")
-    return users
 
 
-def users_in_file(text: str, listener: str) -> dict[str, str]:
-    """The users of PLAIN in the section `<listener>.KafkaServer`, or else in `KafkaServer`. Raises ValueError."""
-    sections = _sections(_without_comments(text).strip())
-    entries = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer"))
-    if entries is None:
-        raise ValueError(f"it has no section KafkaServer or {listener.lower()}.KafkaServer; add one")
+def users_in_file(text: str, listener: str, properties: Mapping[str, str] = {}) -> dict[str, str]:
+    """The users of PLAIN in a JAAS file. `properties`: Java's system properties. Raises ValueError."""
     users: dict[str, str] = {}
-    for entry in _ENTRY.finditer(entries):
-        if not entry["module"].startswith(_STANDARD_MODULES):
-            raise ValueError("it names a Java class, which cannot run here; remove the module if you can do without it")
-        if entry["module"] == PLAIN_MODULE:
-            users = plain_users(entry[0]) | users
-    if any(re.search(r"\$\{.+\}", password) for password in users.values()):
-        raise ValueError("it has a placeholder for a Java property, which would become the password; write the password itself")
+    for module, options in _entries(text, listener):
+        if module == PLAIN_MODULE:
+            users = {name.removeprefix("user_"): _expanded(value, properties) for name, value in options.items() if name.startswith("user_")} | users
     return users
+
+
+def login_in_file(text: str, listener: str, mechanism: str, properties: Mapping[str, str] = {}) -> dict[str, str]:
+    """The node's own `username` and `password` in a JAAS file, preferably of the module for `mechanism`. Raises ValueError."""
+    logins = [(module, options) for module, options in _entries(text, listener) if "username" in options]
+    _, options = min(logins, key=lambda login: (login[0] == PLAIN_MODULE) != (mechanism == "PLAIN"), default=("", dict[str, str]()))
+    return {name: _expanded(value, properties) for name, value in options.items() if name in ("username", "password")}
+
+
+def _entries(text: str, listener: str) -> list[tuple[str, dict[str, str]]]:
+    """Modules and options of the section `<listener>.KafkaServer`, or else of `KafkaServer`."""
+    sections = _sections(_without_comments(text).strip())
+    section = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer"))
+    if section is None:
+        raise ValueError(f"it has no section KafkaServer or {listener.lower()}.KafkaServer; add one")
+    entries = [read_entry(entry[0]) for entry in _ENTRY.finditer(section)]
+    if not all(module.startswith(_STANDARD_MODULES) for module, _ in entries):
+        raise ValueError("it names a Java class, which cannot run here; remove the module if you can do without it")
+    return entries
+
+
+def _expanded(value: str, properties: Mapping[str, str]) -> str:
+    """In a file, Java replaces ${name} by a system property."""
+
+    def replacement(match: re.Match[str]) -> str:
+        if match[1] not in properties:
+            raise ValueError("it has a placeholder for a Java property without a value; add -DNAME=VALUE to KAFKA_OPTS, or write the password itself")
+        return properties[match[1]]
+
+    return re.sub(r"\$\{([^}]+)\}", replacement, value)
 
 
 def _sections(text: str) -> dict[str, str]:

@@ -61,34 +61,15 @@ def build_listeners(
         protocol, (_, host, port) = protocol_of(given, name), advertised.get(name, own)
         listener = ListenerConfig(name, own.host or "0.0.0.0", own.port, "" if is_wildcard(host) else host, 0 if port == own.port else port)
         try:
-            _check_built_in(settings_of(given, name), "principal.builder.class")
+            check_built_in(settings_of(given, name), "principal.builder.class")
             if protocol.startswith("SASL"):
                 listener = _with_logins(listener, settings_of(given, name), warn, file_users, issuer_ca_file)
             if protocol.endswith("SSL"):
-                listener = _with_tls(listener, given, default_tls, warn)
+                listener = with_tls(listener, given, default_tls, warn)
         except ValueError as error:
             listener = replace(listener, closed=str(error))
         found.append(replace(listener, position=len(found)))
     return found
-
-
-def tls_between_nodes(given: Given, name: str) -> TlsConfig:
-    """TLS of the Raft port, from the listener `name` that it replaces. Raises ValueError if the port would be less protected than that listener."""
-    prefix = f"listener.name.{name.lower()}."
-    if protocol_of(given, name) != "SSL":
-        raise ValueError("nodes cannot log in with SASL")
-    tls = _with_tls(ListenerConfig(name), given, None, lambda _: None).tls
-    if tls is None or tls.stores is None or not tls.checks_clients or tls.stores.certificate_optional:
-        raise ValueError(f"{prefix}ssl.client.auth is not required")
-    if tls.ciphers or "TLSv1.2" not in tls.versions:
-        raise ValueError("ssl.cipher.suites and ssl.enabled.protocols cannot be enforced there")
-    if given.get("authorizer.class.name"):  # in Kafka, ACLs would keep clients out
-        general = TlsConfig(
-            "", ca_file=given.get("ssl.truststore.location", ""), stores=KeyStores(trust_pem=given.get("ssl.truststore.certificates", ""))
-        )
-        if trusts_the_same(tls, [general, *(one.tls for one in build_listeners(given, None, lambda _: None))]):
-            raise ValueError(f"ACLs do not act there, so it needs a {prefix}ssl.truststore.location that admits only nodes")
-    return tls
 
 
 def trusts_the_same(tls: TlsConfig | None, others: list[TlsConfig | None]) -> bool:
@@ -97,9 +78,15 @@ def trusts_the_same(tls: TlsConfig | None, others: list[TlsConfig | None]) -> bo
     return bool(own) and own in stores
 
 
-def _check_built_in(own: Given, setting: str) -> None:
+def check_built_in(own: Given, setting: str) -> None:
     if own.get(setting) and not _BUILT_IN.fullmatch(own[setting]):
         raise ValueError(f"{setting} names a Java class, which cannot run here; remove the setting if you can do without it")
+
+
+def settings_of_mechanism(own: Given, mechanism: str) -> dict[str, str]:
+    """The settings of a listener as `mechanism` sees them: `<mechanism>.x` replaces `x`."""
+    prefix = re.compile(mechanism.replace("-", "[._-]") + r"\.", re.IGNORECASE)
+    return {**own, **{name[match.end() :]: text for name, text in own.items() if (match := prefix.match(name))}}
 
 
 def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: FileUsers, issuer_ca_file: str) -> ListenerConfig:
@@ -112,10 +99,9 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
     users, issuer, lifetimes_ms = None, None, {}
     unusable: dict[str, str] = {}
     for mechanism in mechanisms:
-        prefix = re.compile(mechanism.replace("-", "[._-]") + r"\.", re.IGNORECASE)
-        its = {**own, **{name[match.end() :]: text for name, text in own.items() if (match := prefix.match(name))}}
+        its = settings_of_mechanism(own, mechanism)
         try:
-            _check_built_in(its, "sasl.server.callback.handler.class")
+            check_built_in(its, "sasl.server.callback.handler.class")
             if text := its.get("connections.max.reauth.ms"):
                 if not re.fullmatch("[0-9]{1,18}", text):
                     raise ValueError(f"connections.max.reauth.ms is {text!r}; write a number of milliseconds")
@@ -154,13 +140,13 @@ def _client_auth(listener: ListenerConfig, given: Given, default: str, warn: War
     return value
 
 
-def _with_tls(listener: ListenerConfig, given: Given, default: TlsConfig | None, warn: Warn) -> ListenerConfig:
+def with_tls(listener: ListenerConfig, given: Given, default: TlsConfig | None, warn: Warn) -> ListenerConfig:
     own, default = settings_of(given, listener.name), default or TlsConfig("")
 
     def get(name: str) -> str:
         return own.get(f"ssl.{name}", "")
 
-    _check_built_in(own, "ssl.engine.factory.class")
+    check_built_in(own, "ssl.engine.factory.class")
     for store, inline in (("keystore", "keystore.key"), ("truststore", "truststore.certificates")):
         if get(f"{store}.location") and get(inline):
             raise ValueError(f"it has both ssl.{store}.location and ssl.{inline}; remove one")

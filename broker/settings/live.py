@@ -38,8 +38,9 @@ def static_settings(config: NodeConfig) -> StaticSettings:
     for name in settings.configured:  # DescribeConfigs must claim no protection that is missing
         if name.endswith(".policy.class.name") or (not first.name and name.startswith(("ssl.", "listener.", "inter.broker.listener."))):
             settings[name] = BROKER_SETTINGS[name].default_value
-    if config.network.tls is not None or "security.inter.broker.protocol" in settings.configured:
-        settings.configure("security.inter.broker.protocol", "PLAINTEXT" if config.network.tls is None else "SSL")
+    if config.network.tls is not None or config.network.logs_in or "security.inter.broker.protocol" in settings.configured:
+        protocol = "PLAINTEXT" if config.network.tls is None else "SSL"
+        settings.configure("security.inter.broker.protocol", f"SASL_{protocol}" if config.network.logs_in else protocol)
     if not first.name:
         settings["ssl.client.auth"] = "required" if first.tls is not None and first.tls.checks_clients else "none"
     return settings

@@ -14,7 +14,9 @@ NODE_SETUP = (
 """With `kafka_setup`, they determine the node's id, directory, seeds and Raft port."""
 
 _LISTENER = re.compile(r"\Alistener\.name\.[^.]+\.")
-_PUBLIC = re.compile(r"ssl\.((key|trust)store\.type|principal\.mapping\.rules|enabled\.protocols|cipher\.suites|protocol)")
+_PUBLIC = re.compile(
+    r"ssl\.((key|trust)store\.type|principal\.mapping\.rules|enabled\.protocols|cipher\.suites|protocol)|sasl\.mechanism\.(controller|inter\.broker)\.protocol"
+)
 
 
 def is_for_listeners(name: str) -> bool:

@@ -74,7 +74,9 @@ def check_relations(settings: Settings) -> None:
     except ValueError as error:
         problems.append(str(error))
         return
-    problems.extend(f"seed_nodes names node id {node_id} more than once; ids are unique" for node_id in sorted({i for i in ids if ids.count(i) > 1}))
+    problems.extend(
+        f"seed_nodes names node id {node_id} more than once; ids are unique" for node_id in sorted({i for i in ids if i >= 0 and ids.count(i) > 1})
+    )
     missing = [name for name in NODE_TLS_KEYS if not settings.text(name)]
     if 0 < len(missing) < len(NODE_TLS_KEYS):
         problems.append(f"TLS between nodes needs {' and '.join(missing)}, too")
@@ -100,7 +102,7 @@ def _check_protection(settings: Settings, config: NodeConfig) -> None:
     except ValueError as error:
         problems.append(str(error).replace(KAFKA_RULES, "admin.principal_rules") if settings.inputs.principal_rules else str(error))
     try:
-        if node_tls(settings) is None and config.network.tls_mode != "require":
+        if node_tls(settings) is None and settings.peers is None and not settings.in_worker and config.network.tls_mode != "require":
             problems.append(f"cluster.network.tls_mode needs certificates; set {', '.join(NODE_TLS_KEYS)}")
     except msgspec.DecodeError:
         problems.append("workers.node_tls is set by the node itself; remove it")

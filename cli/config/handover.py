@@ -72,4 +72,6 @@ def _with_edited_file(config: NodeConfig, given: Mapping[str, object]) -> NodeCo
         "cluster.storage.wal_dir": "",
         "cluster.storage.snapshot_dir": str(config.storage.snapshot_dir),
     }
-    return node_config(load(kept, env, DEFAULT_FILE, config.kafka))
+    settings = load(kept, env, DEFAULT_FILE, config.kafka)
+    settings.peers = config.network.peers
+    return node_config(settings)

@@ -11,12 +11,14 @@ from pathlib import Path
 
 import msgspec
 
+from broker.config import NetworkConfig
 from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
-from broker.settings.listeners import tls_between_nodes
+from broker.settings.peers import protection_between_nodes
 from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS
+from cli.config.logins import JaasFile
 from cli.config.settings import Settings, cluster_enabled
 from client.values.address import read_address
 from client.values.text import quoted
@@ -27,7 +29,7 @@ _AUTHORIZERS = ("", "StandardAuthorizer", "org.apache.kafka.metadata.authorizer.
 _WILDCARDS = ("", "0.0.0.0", "::")
 
 
-def derive_keys(settings: Settings, default_data_dir: Path) -> None:
+def derive_keys(settings: Settings, default_data_dir: Path, jaas: JaasFile) -> None:
     if not settings.values["kafka_setup"]:  # a node must not begin to refuse clients because it was upgraded
         settings.only_in_kafka |= {name: settings.kafka.pop(name) for name in ACL_SETTINGS if name in settings.kafka}
         if not settings.inputs.data_dir:
@@ -38,7 +40,8 @@ def derive_keys(settings: Settings, default_data_dir: Path) -> None:
         return
     if settings.in_worker or settings.problems:
         return
-    for step in (_take_id, _take_advertised, partial(take_log_dirs, default=default_data_dir), _check_authorizer, _take_cluster):
+    take_directory, take_cluster = partial(take_log_dirs, default=default_data_dir), partial(_take_cluster, jaas=jaas)
+    for step in (_take_id, _take_advertised, take_directory, _check_authorizer, take_cluster):
         try:
             step(settings)
         except ValueError as error:
@@ -67,7 +70,7 @@ def _check_authorizer(settings: Settings) -> None:
         raise ValueError(f"{AUTHORIZER} is {quoted(name)}, whose rules cannot be enforced here; write StandardAuthorizer, and grant rights by ACLs")
 
 
-def _take_cluster(settings: Settings) -> None:
+def _take_cluster(settings: Settings, jaas: JaasFile) -> None:
     given = settings.kafka | settings.only_in_kafka
     if items(given.get("process.roles", "")) == ["controller"]:
         raise ValueError(
@@ -80,7 +83,7 @@ def _take_cluster(settings: Settings) -> None:
     controller = next(iter(controller_names(given)), "")
     own = bound.get(controller)
     if not settings.given("cluster.seed_nodes"):
-        _check_alone(settings, own, [*bound.values(), *advertised.values()])
+        voters = _take_bootstrap_servers(settings, own, advertised.get(controller), [*bound.values(), *advertised.values()])
     seed = next((text.partition("@")[2] for text in settings.inputs.seed_nodes if _is_own(settings, text)), "")
     between = (given.get("inter.broker.listener.name") or given.get("security.inter.broker.protocol") or "PLAINTEXT").upper()
     if own is not None:
@@ -91,41 +94,56 @@ def _take_cluster(settings: Settings) -> None:
     if not seed and named is not None and named.host not in _WILDCARDS:
         port = named.port if named.name == controller else read_address(settings.inputs.node_addr, default_host="0.0.0.0").port
         settings.derive("cluster.advertised_node_addr", join_address(named.host, port), "advertised.listeners")
-    _check_protection(settings, [name for name in (controller, between) if name and protocol_of(given, name) != "PLAINTEXT"])
+    _take_protection(settings, jaas, [name for name in (controller, between) if name and protocol_of(given, name) != "PLAINTEXT"])
 
 
 def _is_own(settings: Settings, seed: str) -> bool:
     return seed.partition("@")[0] == str(settings.inputs.node_id)
 
 
-def _check_alone(settings: Settings, own: Endpoint | None, endpoints: list[Endpoint]) -> None:
-    """A node without seeds creates a cluster. Three such nodes would silently be three clusters."""
-    advice = f"name the nodes with their ids, as in {_VOTERS}=1@node1:9093,2@node2:9093,3@node3:9093"
+def _take_bootstrap_servers(settings: Settings, own: Endpoint | None, advertised: Endpoint | None, endpoints: list[Endpoint]) -> list[str]:
+    """Return the seeds of a dynamic quorum. Their ids are not known, except this node's. A node without seeds creates a cluster."""
+    servers = list(dict.fromkeys(items(settings.only_in_kafka.get(_BOOTSTRAP, ""))))
     hosts = {endpoint.host for endpoint in endpoints}
     if own is not None and own.host in (*_WILDCARDS, "localhost", "127.0.0.1"):
         hosts |= {"localhost", "127.0.0.1", "::1", socket.gethostname()}
     addresses = {join_address(host, one.port) for host in hosts for one in endpoints if own is not None and one.name == own.name}
-    servers = set(items(settings.only_in_kafka.get(_BOOTSTRAP, "")))
-    if len(servers) > 1 or servers - addresses:
-        raise ValueError(f"{_BOOTSTRAP} names other nodes, but not their ids, which decide who creates the cluster; {advice}")
-    if settings.only_in_kafka.get("zookeeper.connect"):
-        settings.warnings.append(f"ZooKeeper is not used, so this node is a cluster OF ITS OWN; for one cluster of several, {advice}")
+    if set(servers) <= addresses:
+        if settings.only_in_kafka.get("zookeeper.connect"):
+            advice = f"name the nodes with their ids, as in {_VOTERS}=1@node1:9093,2@node2:9093,3@node3:9093"
+            settings.warnings.append(f"ZooKeeper is not used, so this node is a cluster OF ITS OWN; for one cluster of several, {advice}")
+        return []
+    # Nodes can share other hosts, such as that of a load balancer for clients.
+    exact = [join_address(one.host, one.port) for one in (advertised, own) if one is not None and one.host not in _WILDCARDS]
+    mine = next((address for address in exact if address in servers), "")
+    seeds = [f"{settings.inputs.node_id if server == mine else '?'}@{server}" for server in servers]
+    settings.put("cluster.seed_nodes", seeds, _BOOTSTRAP)
+    return seeds
 
 
-def _check_protection(settings: Settings, secured: list[str]) -> None:
-    """The Raft port replaces both the controller listener and that between brokers. Its only protection is mutual TLS."""
+def _take_protection(settings: Settings, jaas: JaasFile, secured: list[str]) -> None:
+    """The Raft port replaces both the controller listener and that between brokers."""
     if not secured or settings.text(NODE_TLS_KEYS[0]) or not cluster_enabled(settings):
         return
+    given = settings.kafka | settings.only_in_kafka
+    alone = not settings.given("cluster.enabled") and all(_is_own(settings, seed) for seed in settings.inputs.seed_nodes)
     try:
-        tls = tls_between_nodes(settings.kafka | settings.only_in_kafka, secured[0])
-        for path in (tls.cert_file, tls.ca_file):
+        tls, peers = protection_between_nodes(given, secured, partial(jaas.node_options, controller_names(given)))
+        for path in (tls.cert_file, tls.ca_file) if tls is not None else ():
             check_not_jceks(path)
+        network = NetworkConfig(tls=tls, peers=peers)
+        if alone and not network.needs_certificates and not network.logs_in:
+            raise ValueError("they ask for neither a login nor a certificate; to open the port anyway, set cluster.enabled=true")
     except ValueError as error:
-        why = f"listener {secured[0]} is secured, but its settings cannot protect the Raft port, which nodes use instead: {error}"
+        why = f"listener {' or '.join(secured)} is secured, but its settings cannot protect the Raft port, which nodes use instead: {error}"
     else:
-        settings.put("workers.node_tls", msgspec.json.encode(tls).decode(), f"listener {secured[0]}")
+        if tls is not None:
+            settings.put("workers.node_tls", msgspec.json.encode(tls).decode(), f"listener {secured[0]}")
+        settings.peers = peers
+        if network.logs_in:
+            settings.consumed |= {"sasl.mechanism.controller.protocol", "sasl.mechanism.inter.broker.protocol"}
         return
-    if settings.given("cluster.enabled") or not all(_is_own(settings, seed) for seed in settings.inputs.seed_nodes):
+    if not alone:
         raise ValueError(f"{why}; change that, or set {', '.join(NODE_TLS_KEYS)} (docs/guides/kafka-setup.md)")
     settings.put("cluster.enabled", False, f"listener {secured[0]}")
     settings.warnings.append(f"the Raft port stays closed, and no other node can join: {why}")

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cli.config.kafka_directories import ran_without_setup
-from cli.config.logins import USER_VARIABLES, JaasFile
+from cli.config.logins import NODE_VARIABLES, USER_VARIABLES, JaasFile
 from cli.config.providers import with_provided
 from cli.config.settings import Settings
 from cli.config.sources import is_service_link, setting_name
@@ -36,6 +36,8 @@ def _candidates(env: Mapping[str, str]) -> list[str]:
 
 
 def _setting(variable: str) -> str:
+    if variable in NODE_VARIABLES:
+        return ""
     if found := _BITNAMI_CLIENT_AUTH.fullmatch(variable):
         return (f"listener.name.{found[1].lower()}." if found[1] else "") + "ssl.client.auth"
     return _IN_SECRETS.get(variable) or setting_name(variable, "KAFKA_CFG_") or setting_name(variable, "KAFKA_")
@@ -51,7 +53,7 @@ def take_kafka_settings(settings: Settings, env: Mapping[str, str], default_data
     found = dict(settings.properties)
     if variables and settings.values["kafka_setup"]:
         found |= {name: (_value(settings, variable.upper(), env[variable]), f"environment {variable}") for variable, name in variables.items()}
-        read_elsewhere = {"KAFKA_OPTS"} if JaasFile(env).path else set(USER_VARIABLES)
+        read_elsewhere = {"KAFKA_OPTS"} if JaasFile(env).path else {*USER_VARIABLES, *NODE_VARIABLES}
         if others := sorted(set(_candidates(env)) - variables.keys() - read_elsewhere):
             settings.warnings.append(f"these variables are no settings of a Kafka broker, and have no effect: {', '.join(others)}")
     elif variables:

@@ -31,10 +31,9 @@ def short_form_tls(settings: Settings) -> TlsConfig | None:
     return TlsConfig(cert_file, settings.inputs.key_file, settings.inputs.client_ca_file) if cert_file else None
 
 
-def read_listeners(settings: Settings, env: Mapping[str, str]) -> None:
+def read_listeners(settings: Settings, jaas: JaasFile) -> None:
     """Fill `settings.listeners`, or add to its problems. `kafka_host` and `kafka_port` become those of the first open listener."""
     take_short_form(settings)
-    jaas = JaasFile(env)
     try:
         if settings.in_worker and settings.inputs.worker_listeners:  # the supervisor has decided
             settings.listeners = msgspec.json.decode(settings.inputs.worker_listeners, type=tuple[ListenerConfig, ...])

@@ -20,6 +20,7 @@ from cli.config.kafka_setup import derive_keys
 from cli.config.kafka_variables import kafka_variables, take_kafka_settings
 from cli.config.keys import KEYS
 from cli.config.listeners import acts, read_listeners
+from cli.config.logins import JaasFile
 from cli.config.resolve import data_dir, default_data_dir
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_environment, take_file
@@ -55,14 +56,15 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     for name, text in (kafka_flags or {}).items():
         settings.put_kafka(name, text, "flag")
     take_kafka_settings(settings, env, default_data_dir())
-    derive_keys(settings, default_data_dir())
+    jaas = JaasFile(env)
+    derive_keys(settings, default_data_dir(), jaas)
     if "workers.api_host" in settings.invalid:  # a node with one worker does not use it
         settings.warnings.append(f"{settings.invalid.pop('workers.api_host')}; it is ignored")
     settings.problems += settings.invalid.values()
     _read_paths(settings)
     _read_token(settings)
     _read_advertised_host(settings)
-    read_listeners(settings, env)
+    read_listeners(settings, jaas)
     if not settings.problems:
         check_relations(settings)
     if settings.problems:

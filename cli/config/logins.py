@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from broker.security.credentials import MECHANISMS, OAUTHBEARER
-from broker.security.jaas import users_in_file
+from broker.security.jaas import login_in_file, users_in_file
 from broker.settings.endpoints import items
 from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, allows_any_audience, issuer_of
 from cli.config.settings import Settings
@@ -15,8 +16,10 @@ from client.values.text import bare, read_text_file
 
 _SHORT_FORM = {"oauth.jwks_url": JWKS_URL, "oauth.issuer": ISSUER, "oauth.audience": AUDIENCE, "oauth.user_claim": USER_CLAIM}
 USER_VARIABLES = ("KAFKA_CLIENT_USERS", "KAFKA_CLIENT_PASSWORDS")
-"""Bitnami's image writes its JAAS file from these."""
+NODE_VARIABLES = ("KAFKA_CONTROLLER_USER", "KAFKA_CONTROLLER_PASSWORD", "KAFKA_INTER_BROKER_USER", "KAFKA_INTER_BROKER_PASSWORD")
+"""Bitnami's image writes its JAAS file from these and `USER_VARIABLES`."""
 _JAAS_OPTION = re.compile(r"""-Djava\.security\.auth\.login\.config==?("[^"]+"|'[^']+'|[^\s"']+)""")
+_PROPERTY = re.compile(r"(?<!\S)-D([^\s=]+)=(\S*)")
 
 
 def take_short_form(settings: Settings) -> None:
@@ -63,6 +66,8 @@ class JaasFile:
         found = _JAAS_OPTION.findall(env.get("KAFKA_OPTS", ""))
         self.path = re.sub(r"\Afile:(//)?", "", bare(found[-1])) if found else ""
         self.used = False
+        self._env = env
+        self._properties = {name: bare(value) for name, value in _PROPERTY.findall(env.get("KAFKA_OPTS", ""))}
         self.names, self._passwords = (re.findall(r"[^,;\s]+", env.get(name, "")) for name in USER_VARIABLES)
 
     def users(self, listener: str) -> dict[str, str] | None:
@@ -72,7 +77,18 @@ class JaasFile:
             if len(self.names) != len(self._passwords):
                 raise ValueError(f"{' and '.join(USER_VARIABLES)} differ in length; give one password for each user")
             return dict(zip(self.names, self._passwords, strict=True)) or None
+        return self._read(partial(users_in_file, listener=listener, properties=self._properties))
+
+    def node_options(self, controllers: list[str], listener: str, mechanism: str) -> dict[str, str]:
+        """The options of the login module with which this node logs in on `listener`. Raises ValueError."""
+        if not self.path:
+            user, password = NODE_VARIABLES[:2] if listener in controllers else NODE_VARIABLES[2:]
+            return {"username": self._env.get(user) or "node", "password": self._env.get(password, "")}
+        users = {f"user_{name}": password for name, password in (self.users(listener) or {}).items()}
+        return users | self._read(partial(login_in_file, listener=listener, mechanism=mechanism, properties=self._properties))
+
+    def _read(self, parse: Callable[[str], dict[str, str]]) -> dict[str, str]:
         try:
-            return users_in_file(read_text_file(Path(self.path)), listener)
+            return parse(read_text_file(Path(self.path)))
         except ValueError as error:
             raise ValueError(f"the JAAS file in KAFKA_OPTS cannot be used: {error}") from None

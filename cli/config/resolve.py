@@ -35,7 +35,7 @@ KAFKA_RULES = "ssl.principal.mapping.rules"
 SYSTEM_DATA_DIR = Path("/var/lib/chronik/data")
 LOCAL_DATA_DIR = Path("chronik-data")
 
-_SEED = re.compile(r"(?P<id>[0-9]{1,9})@(?P<address>.+)\Z")
+_SEED = re.compile(r"(?P<id>[0-9]{1,9}|\?)@(?P<address>.+)\Z")
 
 
 def as_given(settings: Settings) -> NodeConfig:
@@ -66,7 +66,7 @@ def node_config(settings: Settings) -> NodeConfig:
         cluster_enabled=enabled,
         seeds=seeds if enabled else (),
         raft=replace(config.raft, election_timeout_ms_max=inputs.election_timeout_ms_max or config.raft.election_timeout_ms * 3 // 2),
-        network=replace(config.network, install_snapshot_timeout_s=timeouts.install_snapshot_timeout_s, tls=node_tls(settings)),
+        network=replace(config.network, install_snapshot_timeout_s=timeouts.install_snapshot_timeout_s, tls=node_tls(settings), peers=settings.peers),
         kafka=dict(settings.kafka),
         source=(settings.file_text, given, from_file) if settings.file == DEFAULT_FILE else None,
     )
@@ -124,14 +124,14 @@ def split_address(text: str, what: str) -> tuple[str, int]:
 
 
 def parse_seed(text: str) -> Seed:
-    """One entry of seed_nodes, "1@node1:9093". Raises ValueError."""
+    """One entry of seed_nodes, "1@node1:9093" or "?@node1:9093". Raises ValueError."""
     found = _SEED.match(text)
     if found is None:
         if "@" not in text:
             raise ValueError(f"seed_nodes entry '{text}' has no node id; write '1@{text}'")
         raise ValueError(f"seed_nodes entry '{text}' has no numeric node id; write it as '1@node1:9093'")
-    node_id = int(found["id"])
-    if not 0 <= node_id <= 65_535:
+    node_id = -1 if found["id"] == "?" else int(found["id"])
+    if node_id > 65_535:
         raise ValueError(f"seed_nodes entry '{text}' has node id {node_id}, but ids are from 0 to 65535")
     host, port = split_address(found["address"], "seed_nodes entry")
     return Seed(node_id, str(Address(host, port)))

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, TypeVar
 
-from broker.config import Issuer, ListenerConfig, Value
+from broker.config import Issuer, ListenerConfig, Peers, Value
 from broker.errors import KafkaError
 from broker.settings import BROKER_SETTINGS
 from broker.settings.kept import configured_value
@@ -52,6 +52,7 @@ class Settings:
     listeners: tuple[ListenerConfig, ...] = ()
     """Kafka's named listeners, if they act."""
     issuer: Issuer | None = None
+    peers: Peers | None = None
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
         """Set one value, or record its problem. An invalid `optional` one is ignored with a warning."""

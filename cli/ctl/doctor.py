@@ -105,9 +105,7 @@ def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
     yield check_data_directory(str(found.data_dir))
     for seed in found.seeds:
         if seed.node_id != found.node_id:
-            yield check_connection(
-                f"node {seed.node_id}", seed.address, "Raft", "start that node, or correct seed_nodes; open the port in its firewall"
-            )
+            yield check_connection(f"node {seed.name}", seed.address, "Raft", "start that node, or correct seed_nodes; open the port in its firewall")
     yield check_clock()
 
 

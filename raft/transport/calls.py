@@ -15,11 +15,13 @@ from typing import Any
 import grpc
 
 from raft.core.cluster_id import is_recovery_of
+from raft.transport.login import ChannelLogin
 from raft.transport.options import (
     BUSY_CODE,
     CALL_METHOD,
     FAILED_CODE,
     OUTDATED_CODE,
+    REFUSED_CODE,
     TOO_LARGE_CODE,
     UNKNOWN_METHOD_CODE,
     WRONG_CLUSTER_CODE,
@@ -110,7 +112,7 @@ class CallClient:
     def __init__(self, registry: Registry, config: NetworkConfig) -> None:
         self._registry = registry
         self._config = config
-        self._channels: OrderedDict[str, grpc.aio.Channel] = OrderedDict()
+        self._channels: OrderedDict[str, tuple[grpc.aio.Channel, ChannelLogin]] = OrderedDict()
 
     async def call(self, address: str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         """Return the payload of the response. Raises RemoteError for an error response, UnreachableError if there is none."""
@@ -119,11 +121,12 @@ class CallClient:
         request = classes.CallRequest(
             method=method, sender=identity.node, cluster_id=identity.cluster_id, incarnation=identity.incarnation, payload=payload
         ).SerializeToString()
-        channel = await self._channel(address)
+        channel, login = await self._channel(address)
+        call = channel.unary_unary(CALL_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)
         try:
-            data = await channel.unary_unary(CALL_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)(
-                request, timeout=timeout_ms / 1000
-            )
+            data = await (call(request, timeout=timeout_ms / 1000) if self._config.login is None else _logged_in(call, request, login, timeout_ms))
+        except TimeoutError:
+            raise UnreachableError(f"{address} did not respond to {method} within {timeout_ms} ms", unknown=True) from None
         except grpc.aio.AioRpcError as error:
             raise _translated(error, address, method, timeout_ms) from None
         try:
@@ -139,18 +142,32 @@ class CallClient:
     async def close(self) -> None:
         channels = list(self._channels.values())
         self._channels.clear()
-        await asyncio.gather(*(channel.close(None) for channel in channels))
+        await asyncio.gather(*(channel.close(None) for channel, _ in channels))
 
-    async def _channel(self, address: str) -> grpc.aio.Channel:
-        channel = self._channels.get(address)
-        if channel is None:
-            channel = self._channels[address] = make_channel(address, self._config)
+    async def _channel(self, address: str) -> tuple[grpc.aio.Channel, ChannelLogin]:
+        found = self._channels.get(address)
+        if found is None:
+            channel = make_channel(address, self._config)
+            found = self._channels[address] = channel, ChannelLogin(channel, self._config)
             if len(self._channels) > CHANNELS_MAX:
-                _, oldest = self._channels.popitem(last=False)
+                _, (oldest, _) = self._channels.popitem(last=False)
                 await oldest.close(self._config.request_timeout_ms / 1000)
         else:
             self._channels.move_to_end(address)
-        return channel
+        return found
+
+
+async def _logged_in(call: Any, request: bytes, login: ChannelLogin, timeout_ms: int) -> Any:
+    """A node that has restarted refuses the proof for its earlier challenge. Such a call was not executed, so it can be repeated."""
+    async with asyncio.timeout(timeout_ms / 1000):
+        proof = await login.metadata(CALL_METHOD)
+        try:
+            return await call(request, metadata=proof)
+        except grpc.aio.AioRpcError as error:
+            login.forget()
+            if error.code() is not grpc.StatusCode.UNAUTHENTICATED:
+                raise
+        return await call(request, metadata=await login.metadata(CALL_METHOD))
 
 
 def _translated(error: grpc.aio.AioRpcError, address: str, method: str, timeout_ms: int) -> RemoteError | UnreachableError:
@@ -159,5 +176,7 @@ def _translated(error: grpc.aio.AioRpcError, address: str, method: str, timeout_
         return UnreachableError(f"{address} did not respond to {method} within {timeout_ms} ms", unknown=True)
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
         return RemoteError(TOO_LARGE_CODE, f"{method} at {address}: {details}")
+    if code is grpc.StatusCode.UNAUTHENTICATED:
+        return RemoteError(REFUSED_CODE, f"no login at {address}: {details}")
     # The call was certainly not executed only if there was no connection.
     return UnreachableError(f"{address} is unreachable for {method}: {details}", unknown="failed to connect" not in details.lower())

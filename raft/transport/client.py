@@ -16,6 +16,7 @@ import grpc
 
 from raft.address import split_address
 from raft.api import Lane
+from raft.transport.login import ChannelLogin
 from raft.transport.options import (
     EXCHANGE_METHOD,
     KEY_CLUSTER,
@@ -110,9 +111,10 @@ class PeerLink:
         session: Session | None = None
         try:
             exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)
-            call = exchange(metadata=self._metadata())
             try:
                 async with asyncio.timeout(self._config.connect_timeout_ms / 1000):
+                    proof = await ChannelLogin(channel, self._config).metadata(EXCHANGE_METHOD)
+                    call = exchange(metadata=(*self._metadata(), *proof))
                     answer = await call.initial_metadata()
                     if KEY_INCARNATION not in answer:
                         return self._refused(await call.code(), await call.details())

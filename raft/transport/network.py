@@ -21,6 +21,7 @@ from raft.api import Lane, NetworkHandler
 from raft.transport.calls import CallClient, CallServer, Method
 from raft.transport.client import PeerLink
 from raft.transport.exchange import ExchangeService
+from raft.transport.gate import Gate
 from raft.transport.introspection import SERVICES, Introspection
 from raft.transport.mixed_port import LOOPBACK, MixedPort
 from raft.transport.options import NetworkConfig, TransportError, UnreachableError, same_bytes, server_options
@@ -82,7 +83,8 @@ class GrpcNetwork:
         """Open the port and serve; sets `port`. Raises TransportError if the address cannot be bound."""
         _check_bindable(self._config.listen)
         start_poller()
-        server = grpc.aio.server(options=server_options(self._config))
+        gates = [Gate(self._config)] if self._config.passwords or self._config.certificate_refusal else []
+        server = grpc.aio.server(interceptors=gates, options=server_options(self._config))
         exchange = ExchangeService(self._registry, self._config).exchange
         raft_methods = {
             **self._unary.handlers(),

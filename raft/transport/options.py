@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
@@ -20,12 +21,14 @@ IDLE_MS = 300_000
 EXCHANGE_METHOD = "/chronik.raft.RaftService/Exchange"
 SNAPSHOT_METHOD = "/chronik.raft.RaftService/InstallSnapshot"
 CALL_METHOD = "/chronik.cluster.ClusterService/Call"
+LOGIN_METHOD = "/chronik.cluster.Gate/Login"
 
 KEY_CLUSTER = "chronik-cluster-id-bin"
 KEY_SENDER = "chronik-sender"
 KEY_TARGET = "chronik-target"
 KEY_INCARNATION = "chronik-incarnation"
 KEY_LANE = "chronik-lane"
+KEY_PROOF = "chronik-proof-bin"
 
 
 class TransportError(AddressError):
@@ -57,6 +60,7 @@ OUTDATED_CODE = 105
 OUTDATED_STATUS = grpc.StatusCode.DATA_LOSS
 TOO_LARGE_CODE = 10
 BUSY_CODE = 7
+REFUSED_CODE = 58
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,10 @@ class NetworkConfig:
     control_queue_bytes: int = 8 << 20
     channel_credentials: grpc.ChannelCredentials | None = None
     server_credentials: grpc.ServerCredentials | None = None
-    accepts_plain: bool = False  # in spite of `server_credentials`
+    accepts_plain: bool = False  # in spite of `server_credentials`, `passwords` and `certificate_refusal`
+    login: tuple[str, str] | None = field(default=None, repr=False)  # user and password of this node
+    passwords: Mapping[str, str] = field(default_factory=dict, repr=False)  # if there are any, callers must log in
+    certificate_refusal: Callable[[bytes], str] | None = None  # why a trusted certificate (PEM) is not that of a node; "" if it is
 
     def queue_bytes(self, lane: Lane) -> int:
         return self.data_queue_bytes if lane is Lane.DATA else self.control_queue_bytes

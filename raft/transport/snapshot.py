@@ -18,6 +18,7 @@ from typing import Any, Protocol, TypeVar
 import grpc
 from crc32c import crc32c
 
+from raft.transport.login import ChannelLogin
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES, SNAPSHOT_METHOD, NetworkConfig, make_channel, same_bytes
 from raft.transport.protobuf import parse, raft_classes
 from raft.transport.registry import Registry
@@ -150,7 +151,15 @@ class SnapshotService:
 
     async def _send_chunks(self, classes: ModuleType, channel: grpc.aio.Channel, reader: SnapshotReader, chunk: Any) -> None:
         timeout_s = self._config.snapshot_timeout_ms / 1000
-        call: Any = channel.stream_unary(SNAPSHOT_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)()  # type: ignore[call-arg]
+        try:
+            async with asyncio.timeout(timeout_s):
+                proof = await ChannelLogin(channel, self._config).metadata(SNAPSHOT_METHOD)
+        except TimeoutError:
+            raise SnapshotTransferError("TIMEOUT", f"the receiver did not answer the login within {timeout_s:g} s") from None
+        except grpc.aio.AioRpcError as error:
+            raise SnapshotTransferError("FAILED", f"{error.code().name}: {error.details()}") from None
+        install: Any = channel.stream_unary(SNAPSHOT_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)
+        call = install(metadata=proof)
         position = 0
         try:
             while True:

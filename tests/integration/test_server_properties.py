@@ -5,6 +5,7 @@ import shutil
 import socket
 import subprocess
 
+import grpc
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (
@@ -61,6 +62,19 @@ ssl.keystore.location={store}
 ssl.keystore.password=hunter2
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:admin
+"""
+LOGINS = """
+controller.quorum.bootstrap.servers={servers}
+listeners=INSIDE://127.0.0.1:{node.kafka},CONTROLLER://127.0.0.1:{node.raft}
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,INSIDE:SASL_PLAINTEXT
+inter.broker.listener.name=INSIDE
+sasl.enabled.mechanisms=PLAIN
+sasl.mechanism.inter.broker.protocol=PLAIN
+listener.name.inside.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \\
+    username="node{node.node}" password="secret{node.node}" user_node1="secret1" user_node2="secret2" user_node3="secret3";
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:node1;User:node2;User:node3
+default.replication.factor=3
 """
 CONTROLLER_TLS = """
 controller.quorum.voters={voters}
@@ -146,6 +160,24 @@ def test_three_kraft_nodes(nodes):
     assert sorted(AdminClient(client).list_topics("orders", 30).topics["orders"].partitions[0].replicas) == [0, 1, 2]
 
 
+@pytest.mark.slow
+def test_a_dynamic_quorum_whose_nodes_log_in(nodes):
+    cluster = nodes(3)
+    start_with_file(cluster, LOGINS, servers=",".join(f"127.0.0.1:{node.raft}" for node in reversed(cluster.nodes.values())))
+    client = {"bootstrap.servers": cluster.bootstrap, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"}
+    client |= {"sasl.username": "node1", "sasl.password": "secret1"}
+    wait_until("three brokers", lambda: len(brokers(client)) == 3)
+    assert write(client) is None
+    first = cluster.nodes[1]
+    first.kill()
+    first.start()
+    first.wait_ready()
+    assert read(client) == b"one"
+    with grpc.insecure_channel(f"127.0.0.1:{first.raft}") as channel, pytest.raises(grpc.RpcError, match="UNAUTHENTICATED"):
+        channel.unary_unary("/chronik.raft.RaftService/Heartbeat")(b"", timeout=30)
+    assert "secret" not in first.log.read_text()
+
+
 def raft_port_greets(node, authority, *identity):
     context = tls_context(ca_file=authority)
     context.set_alpn_protocols(["h2"])
@@ -223,7 +255,7 @@ def test_sasl_ssl_with_acls(nodes, tmp_path):
     assert (write(ann), read(boss)) == (None, b"one")
     settings, log = described(boss), cluster.nodes[1].log.read_text()
     assert (settings["super.users"], settings["listeners"]) == ("User:admin", f"SASL_SSL://{cluster.bootstrap}")
-    assert "Raft port stays closed" in log
+    assert settings["security.inter.broker.protocol"] == "SASL_SSL"
     assert "hunter2" not in str(settings) + log
 
 

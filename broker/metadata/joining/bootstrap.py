@@ -2,7 +2,7 @@
 
 Rules: a directory that belongs to a cluster starts with that cluster, unless a seed reports another cluster id. Only the seed with the lowest id
 creates a cluster: with an empty directory, and after every other seed has answered that it has none. So all seeds must be listed, or a wiped seed
-could create a second cluster. All other nodes ask to join.
+could create a second cluster. All other nodes ask to join. A seed has a negative id until its own is known, so nobody creates before that.
 """
 
 from __future__ import annotations
@@ -80,6 +80,23 @@ class Refuse:
 Decision = StartExisting | CreateCluster | JoinVia | Wait | Refuse
 
 
+def with_distinct_ids(seeds: Sequence[Seed]) -> tuple[Seed, ...]:
+    """Answers are kept by the id of their seed, so each unknown id gets its own negative number."""
+    return tuple(seed if seed.node_id >= 0 else seed._replace(node_id=-1 - position) for position, seed in enumerate(seeds))
+
+
+def with_answered_ids(node_id: int, seeds: Sequence[Seed], answers: Mapping[int, Answer]) -> tuple[tuple[Seed, ...], dict[int, Answer]]:
+    """Seeds and answers, with the ids that the seeds have reported.
+
+    A node that has found only itself learns nothing: if the name stands for several nodes, each would create a cluster.
+    """
+    ids = {asked: answer.node_id for asked, answer in answers.items() if asked < 0 and isinstance(answer, ClusterInfo)}
+    learned = tuple(seed._replace(node_id=ids.get(seed.node_id, seed.node_id)) for seed in seeds)
+    if all(seed.node_id == node_id or seed.node_id < 0 for seed in learned):
+        return tuple(seeds), dict(answers)
+    return learned, {ids.get(asked, asked): answer for asked, answer in answers.items()}
+
+
 @dataclass(frozen=True, slots=True)
 class BootstrapDecision:
     """What a node knows about itself. `data_exists`: the directory holds replicas. Files from a start before the node joined do not count."""
@@ -104,6 +121,8 @@ class BootstrapDecision:
             return JoinVia(found[0].cluster_id, self.addresses(answers))
         if not self._may_create() or (identity is not None and identity.state == "joined"):
             return Wait((*self._unreachable(answers), self._waiting_text(answers)))
+        if undecided := [info.node_id for info in infos if min(info.seeds, default=0) < 0]:
+            return Wait((f"nodes {undecided} have not reached all their seed nodes yet; their logs say why",))
         disagreeing = [info.node_id for info in infos if info.seeds and min(info.seeds) != self.node_id]
         if disagreeing:
             return Wait((f"nodes {disagreeing} have different seed_nodes than node {self.node_id}; all need the same list to create a cluster",))
@@ -131,6 +150,11 @@ class BootstrapDecision:
         if self.identity is not None and self.identity.cluster_id:
             return f"{waits} a node of cluster {self.identity.cluster_id} answers; name one in seed_nodes"
         creator = min(self.seeds)
+        if creator.node_id < 0:
+            if all(isinstance(info := answers.get(seed.node_id), ClusterInfo) and info.node_id == self.node_id for seed in self.other_seeds()):
+                advice = "name each node, or for a single node write this address for its controller listener in advertised.listeners"
+                return f"{waits} another node answers at {creator.address}, a name that may stand for several nodes; {advice}"
+            return f"{waits} all seed nodes have answered, or one of them has a cluster; the one with the lowest id creates it"
         if creator.node_id == self.node_id or isinstance(answers.get(creator.node_id), ClusterInfo):
             return f"{waits} node {creator.node_id} has created the cluster, which needs all seed nodes to run"
         return f"{waits} node {creator.node_id} answers; start it, or correct its address: only the lowest id in seed_nodes creates a cluster"
@@ -160,7 +184,7 @@ class BootstrapDecision:
             )
         asked = [(seed, answer) for seed in self.other_seeds() if isinstance(answer := answers.get(seed.node_id), ClusterInfo)]
         for seed, info in asked:
-            if info.node_id % WORKER_STRIDE != seed.node_id % WORKER_STRIDE:
+            if seed.node_id >= 0 and info.node_id % WORKER_STRIDE != seed.node_id % WORKER_STRIDE:
                 return Refuse(f"seed_nodes names {seed}, but the node at {seed.address} is node {info.node_id}; correct the entry")
         clusters = {info.cluster_id: seed for seed, info in asked if info.cluster_id}
         own = identity.cluster_id if identity is not None else ""

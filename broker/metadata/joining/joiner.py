@@ -25,6 +25,8 @@ from broker.metadata.joining.bootstrap import (
     StartExisting,
     Unreachable,
     Wait,
+    with_answered_ids,
+    with_distinct_ids,
 )
 from broker.metadata.joining.identity import Identity, IdentityStore, new_identity
 from broker.metadata.operations.controller import Controller, sleep
@@ -102,9 +104,12 @@ _register_decoder = msgspec.msgpack.Decoder(RegisterBroker)
 
 
 class Joiner:
-    """`run` returns how to start. It raises DataDirectoryError if the node must not start. `reasons` says, for /health, what it is waiting for."""
+    """`run` returns how to start. It raises DataDirectoryError if the node must not start. `reasons` says, for /health, what it is waiting for.
 
-    __slots__ = ("_call", "_clock", "_explain", "_logged_ms", "_new_id", "_registration", "_seeds", "_store", "reasons")
+    `seeds` is changed in place when their ids become known.
+    """
+
+    __slots__ = ("_call", "_clock", "_explain", "_logged_ms", "_new_id", "_registration", "_store", "reasons", "seeds")
 
     def __init__(
         self,
@@ -118,7 +123,7 @@ class Joiner:
     ) -> None:
         """`registration`: this node's id and addresses; the joiner fills in directory, cluster and generation. `new_id` returns 16 random bytes."""
         self._registration = registration
-        self._seeds = tuple(seeds)
+        self.seeds = list(with_distinct_ids(seeds))
         self._store = store
         self._call = call
         self._explain = explain
@@ -136,7 +141,7 @@ class Joiner:
         backoff_ms = BACKOFF_MS_MIN
         answers: dict[int, Answer] = {}
         while True:
-            state = BootstrapDecision(self._registration.node_id, self._seeds, identity, data_exists)
+            state = BootstrapDecision(self._registration.node_id, self.seeds, identity, data_exists)
             result = await self._carry_out(state, answers, identity)
             if result is not None:
                 self.reasons = ()
@@ -144,7 +149,7 @@ class Joiner:
             if answers:
                 await sleep(self._clock, backoff_ms)
                 backoff_ms = min(2 * backoff_ms, BACKOFF_MS_MAX)
-            answers = await self._ask(state)
+            self.seeds[:], answers = with_answered_ids(state.node_id, self.seeds, await self._ask(state))
 
     async def _carry_out(self, state: BootstrapDecision, answers: dict[int, Answer], identity: Identity | None) -> BootstrapResult | None:
         decision = state.decide(answers)
@@ -171,7 +176,7 @@ class Joiner:
     async def _info(self, seed: Seed) -> Answer:
         try:
             return _info_decoder.decode(await self._call(seed.address, METHOD_INFO, b"", INFO_TIMEOUT_MS))
-        except ConnectionAbortedError as error:
+        except (ConnectionAbortedError, PermissionError) as error:
             return Unreachable(str(error))
         except OSError:
             return Unreachable(await self._explain(seed.address))
@@ -197,13 +202,13 @@ class Joiner:
             except (OSError, msgspec.MsgspecError) as error:
                 logger.debug("%s did not report the voters of __meta: %s", address, error)
             else:
-                answered += 1
+                answered += info.node_id != own
                 if info.cluster_id == cluster_id and info.node_id != own:
                     found[info.node_id] = address
                     return info.voters
             return ()
 
-        asked = {seed.address for seed in self._seeds if seed.node_id != own}
+        asked = {seed.address for seed in self.seeds if seed.node_id != own}
         named = await asyncio.gather(*map(ask, sorted(asked)))
         if foreign and not answered:
             text = f"this data directory belongs to cluster {cluster_id}, but {foreign[0]}; "
@@ -233,7 +238,7 @@ class Joiner:
         own = self._registration.node_id
         fields = {"directory_id": identity.directory_id, "cluster_id": identity.cluster_id, "generation": identity.generation}
         request = msgspec.structs.replace(self._registration, damaged_meta=damaged, **fields)
-        state = BootstrapDecision(own, self._seeds, identity, True)
+        state = BootstrapDecision(own, self.seeds, identity, True)
         deadline_ms = self._clock.now_ms() + REPLACE_PATIENCE_MS
         while state.other_seeds() and self._clock.now_ms() < deadline_ms:
             addresses = state.addresses(await self._ask(state))
@@ -370,14 +375,15 @@ class JoinHandler:
         self._machine = machine
         self._controller = controller
         self._identity = identity
-        self._seeds = tuple(seed.node_id for seed in seeds)
+        self._seeds = seeds
         self._members = members
         self._add_learner = add_learner
         self._found = found
 
     def info(self, node_id: int) -> bytes:
         leader_id, leader_address = self._leader()
-        return _encode(ClusterInfo(self._cluster_id(), node_id, leader_id, leader_address, tuple(self._members()[0]), self._seeds))
+        seeds = tuple(seed.node_id for seed in self._seeds)
+        return _encode(ClusterInfo(self._cluster_id(), node_id, leader_id, leader_address, tuple(self._members()[0]), seeds))
 
     def _cluster_id(self) -> str:
         """Empty while the cluster is being created: no node may join before it is on disk."""

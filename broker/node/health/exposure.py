@@ -24,19 +24,21 @@ def open_ports(config: NodeConfig, settings: Mapping[str, object], image: Metada
     """Warnings, each as "what; what to do"."""
     found: list[str] = []
     if config.cluster_enabled and config.network.tls_mode != "require":
+        missing = "TLS" if config.network.tls is not None else "a login"
         found.append(
-            f"the Raft port {config.raft_port} still accepts connections without TLS, because cluster.network.tls_mode is {config.network.tls_mode}; "
-            "finish the steps in docs/operations/tls-between-nodes.md"
+            f"the Raft port {config.raft_port} still accepts connections without {missing}, because cluster.network.tls_mode is "
+            f"{config.network.tls_mode}; finish the steps in docs/operations/tls-between-nodes.md"
         )
     if not restricts_clients(config, settings, image):
         return found
-    if config.cluster_enabled and config.network.tls is None and not _is_loopback(config.raft_host):
+    if config.cluster_enabled and not (config.network.needs_certificates or config.network.logs_in) and not _is_loopback(config.raft_host):
         found.append(
             f"Kafka clients are restricted, but whoever reaches the Raft port {config.raft_port} can join the cluster and read everything; "
             "allow it only from the other nodes, or set cluster.network.tls_cert_file (docs/guides/tls.md)"
         )
     doors = [*(one.tls for one in config.open_listeners), config.admin.tls]
-    if config.cluster_enabled and acls_are_enforced(image, config.kafka) and trusts_the_same(config.network.tls, doors):
+    by_trust_alone = config.cluster_enabled and config.network.needs_certificates and config.network.peers is None
+    if by_trust_alone and acls_are_enforced(image, config.kafka) and trusts_the_same(config.network.tls, doors):
         found.append("clients and nodes have the same authorities, so a client can join as a node; give the nodes their own (docs/guides/tls.md)")
     if not config.admin.authentication:
         found.append(

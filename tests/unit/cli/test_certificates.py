@@ -9,12 +9,12 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, pkcs12
 
-from broker.config import NetworkConfig, TlsConfig, single_node
+from broker.config import NetworkConfig, Peers, TlsConfig, single_node
 from broker.io.links import grpc_network
 from cli.certificates import folder
 from cli.certificates.authority import read_authority
 from cli.config import ConfigError, load, node_config
-from raft.transport.options import UnreachableError
+from raft.transport.options import RemoteError, UnreachableError
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ async def who_reaches_whom(directory, networks):
             await node.start()
             stack.push_async_callback(node.stop)
         for caller, called in permutations(nodes, 2):
-            with suppress(UnreachableError):
+            with suppress(UnreachableError, RemoteError):
                 assert await nodes[caller].call(f"127.0.0.1:{nodes[called].port}", "echo", payload, 60_000) == payload
                 reached.add((caller, called))
     return reached
@@ -124,18 +124,45 @@ async def test_the_raft_port_uses_the_stores_of_the_controller_listener(made, ki
     assert await who_reaches_whom(made, networks) == {("kafka", "own"), ("own", "kafka")}
 
 
-@pytest.mark.parametrize(
-    ("line", "reason"),
-    [
-        ("listener.name.controller.ssl.client.auth=requested", "is not required"),
-        ("ssl.enabled.protocols=TLSv1.3", "cannot be enforced"),
-        ("authorizer.class.name=StandardAuthorizer", "admits only nodes"),
-    ],
-)
-def test_the_raft_port_is_never_less_protected_than_the_controller_listener(made, line, reason):
-    assert controller(made, "").tls
-    with pytest.raises(ConfigError, match=reason):
-        controller(made, line)
+def test_the_raft_port_is_never_less_protected_than_the_controller_listener(made):
+    assert controller(made, "listener.name.controller.ssl.client.auth=requested").needs_certificates
+    with pytest.raises(ConfigError, match="cannot be enforced"):
+        controller(made, "ssl.enabled.protocols=TLSv1.3")
+
+
+def of_kafka(made, certificate, more):
+    return controller(made, f"listener.name.controller.ssl.keystore.location={made}/{certificate}\n{more}")
+
+
+@pytest.mark.parametrize("trusted", ["nodes/node1/clients-ca.pem", "copy.pem"])
+async def test_with_acls_only_the_certificates_of_super_users_are_nodes(made, trusted):
+    (made / "copy.pem").write_bytes((made / "nodes/node1/clients-ca.pem").read_bytes())
+    acls = f"""authorizer.class.name=StandardAuthorizer
+        listener.name.controller.ssl.truststore.location={made}/{trusted}
+        ssl.principal.mapping.rules=RULE:CN=([^,]*).*/$1/L
+        super.users=User:node1;User:node2"""
+    networks = {name: of_kafka(made, f"nodes/{name}/node.pem", acls) for name in ("node1", "node2")}
+    reached = await who_reaches_whom(made, networks | {"client": network_of(made, "clients/ann.pem")})
+    assert {pair for pair in reached if pair[1] != "client"} == {("node1", "node2"), ("node2", "node1")}
+
+
+async def test_sasl_ssl_between_nodes_needs_both_tls_and_the_password(made):
+    def logging_in(protocol, password):
+        lines = f"""listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:{protocol}
+            sasl.mechanism.controller.protocol=SCRAM-SHA-256
+            listener.name.controller.scram-sha-256.sasl.jaas.config=ScramLoginModule required username="node" password="{password}";"""
+        return of_kafka(made, "nodes/node1/node.pem", lines)
+
+    networks = {name: logging_in("SASL_SSL", "right") for name in ("one", "two")}
+    others = {"wrong": logging_in("SASL_SSL", "wrong"), "plain": logging_in("SASL_PLAINTEXT", "right"), "certificate": network_of(made)}
+    assert await who_reaches_whom(made, networks | others) == {("one", "two"), ("two", "one")}
+
+
+async def test_a_cluster_moves_to_logins_in_steps(made):
+    networks = {mode: NetworkConfig(tls_mode=mode, peers=Peers("a", "b", {"a": "b"})) for mode in ("accept", "prefer", "require")}
+    networks["off"] = NetworkConfig()
+    refused = {("off", "require"), ("accept", "require"), ("prefer", "off"), ("require", "off")}
+    assert await who_reaches_whom(made, networks) == set(permutations(networks, 2)) - refused
 
 
 @pytest.mark.parametrize(

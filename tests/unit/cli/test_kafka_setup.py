@@ -55,6 +55,19 @@ def test_a_broker_that_is_no_voter_is_reached_at_its_advertised_host():
     assert (node.node_id, node.advertised_raft_address) == (4, "d:9093")
 
 
+@pytest.mark.parametrize(
+    ("servers", "seeds", "address"),
+    [
+        ("localhost:9193", "", "b:9193"),
+        ("a:9193", "?@a:9193", "b:9193"),
+        ("a:9193, b:9193,c:9193,a:9193", "?@a:9193 2@b:9193 ?@c:9193", "b:9193"),
+    ],
+)
+def test_a_dynamic_quorum_has_seeds_without_ids(servers, seeds, address):
+    node = node_config(read(NODE + f"advertised.listeners=CONTROLLER://b:9193\ncontroller.quorum.bootstrap.servers={servers}"))
+    assert (" ".join(map(str, node.seeds)), node.advertised_raft_address) == (seeds, address)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
 def test_encodings(encoding):
     assert read("broker.rack=Zü\\\r\n  rich \r\n", encoding=encoding).kafka == {"broker.rack": "Zürich"}
@@ -83,8 +96,7 @@ def test_dev_ignores_the_variables():
         ("\nnum.partitions=3 # three", "line 2"),
         ("authorizer.class.name=com.example.Own", "cannot be enforced"),
         ("config.providers=env\nsuper.users=${env:ADMINS}", "not implemented"),
-        (NODE + "controller.quorum.bootstrap.servers=a:9193", "not their ids"),
-        (NODE + "controller.quorum.bootstrap.servers=localhost:9193,localhost:9293", "not their ids"),
+        (NODE + "controller.quorum.bootstrap.servers=a:9193,b", "seed_nodes entry"),
         (NODE + VOTERS + SECURED, "listener CONTROLLER is secured"),
         (NODE + VOTERS + "security.inter.broker.protocol=SSL", "listener SSL is secured"),
         ("bootstrap.servers=a:1", "no setting of a Kafka broker"),

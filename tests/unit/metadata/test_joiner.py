@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -26,7 +27,7 @@ from broker.metadata.joining.joiner import (
     report_level,
     watch_registration,
 )
-from broker.metadata.operations.controller import Controller
+from broker.metadata.operations.controller import Controller, sleep
 from broker.metadata.operations.operations import RegisterBroker, StartTask
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
@@ -71,7 +72,7 @@ class Network:
 
 
 class Node:
-    def __init__(self, network: Network, number: int, directory: str = "") -> None:
+    def __init__(self, network: Network, number: int, directory: str = "", seeds: tuple[Seed, ...] = SEEDS) -> None:
         self.network = network
         self.number = number
         self.address = f"node{number}:9093"
@@ -86,10 +87,10 @@ class Node:
         controller = Controller(number, self.replica.machine, self._no_call, network.clock, network.new_id)
         self.found: dict[int, str] = {}
         members = lambda: (self.voters, self.learners)  # noqa: E731
-        self.handler = JoinHandler(self.replica.machine, controller, self.store.load, SEEDS, members, self._add, self.found.__setitem__)
         self.controller = controller
         registration = RegisterBroker(number, "", 9092, self.address, "")
-        self.joiner = Joiner(registration, SEEDS, self.store, network.call, network.explain, network.clock, network.new_id)
+        self.joiner = Joiner(registration, seeds, self.store, network.call, network.explain, network.clock, network.new_id)
+        self.handler = JoinHandler(self.replica.machine, controller, self.store.load, self.joiner.seeds, members, self._add, self.found.__setitem__)
 
     async def _no_call(self, node: int, method: str, payload: bytes, timeout_ms: int) -> bytes:
         raise ConnectionRefusedError
@@ -397,3 +398,36 @@ async def test_the_feature_level_is_reported_to_each_leader_until_the_cluster_us
     task = asyncio.ensure_future(report_level(clock, replica.machine, Controller(), new))  # type: ignore[arg-type]
     await clock.until(task)
     assert task.done() and reports == [1, 1, 2, 3]
+
+
+async def pass_time(network: Network, span_ms: int) -> None:
+    await finish(network, sleep(network.clock, span_ms))
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_of_seeds_without_ids_only_the_lowest_creates_a_cluster(tmp_path: Path, seed: int) -> None:
+    rng, network = random.Random(seed), Network(tmp_path)
+    numbers, starts = rng.sample(range(9), 3), {}
+    for number in numbers:
+        assert not any(start.done() for start in starts.values())
+        seeds = tuple(Seed(one if one == number and rng.random() < 0.5 else -1, f"node{one}:9093") for one in rng.sample(numbers, 3))
+        starts[number] = Node(network, number, seeds=seeds).start()
+        await pass_time(network, rng.randrange(1, 3000))
+    await pass_time(network, 5000)
+    assert {number: start.result().identity.state for number, start in starts.items() if start.done()} == {min(numbers): "creating"}
+    for start in starts.values():
+        start.cancel()
+
+
+async def test_a_seed_without_an_id_leads_to_its_cluster_while_others_are_down(network: Network) -> None:
+    node = Node(network, 0, seeds=(Seed(-1, "node3:9093"), Seed(-1, "node1:9093"), Seed(0, "node0:9093")))
+    assert (await finish(network, node.start())).identity.state == "joined"
+
+
+async def test_a_name_that_may_stand_for_several_nodes_creates_no_cluster(tmp_path: Path) -> None:
+    network = Network(tmp_path)
+    node = network.nodes["all:9093"] = Node(network, 1, seeds=(Seed(-1, "all:9093"),))
+    start = node.start()
+    await pass_time(network, 5000)
+    assert "may stand for several nodes" in node.joiner.reasons[-1]
+    assert start.cancel()
