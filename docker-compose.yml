@@ -30,6 +30,8 @@ services:
     build:
       context: .
       dockerfile: deploy/Dockerfile
+      args:
+        REVISION: ${REVISION:-}  # for `chronik-server --version`
     environment:
       <<: *environment
       CHRONIK_NODE_ID: "1"

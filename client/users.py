@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Collection
 
 from broker.protocol._generated import alter_user_scram_credentials as alter
 from broker.protocol._generated.describe_user_scram_credentials import DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse
@@ -22,12 +23,14 @@ def find(client: Client) -> dict[str, list[str]]:
     return {one.user: [_MECHANISMS[info.mechanism] for info in one.credential_infos] for one in found.results}
 
 
-def set_password(client: Client, name: str, password: str) -> None:
+def set_password(client: Client, name: str, password: str, mechanisms: Collection[str] = (SHA_256, SHA_512), iterations: int = ITERATIONS) -> None:
     """Creates the user if needed. A request may name a user only once, so each mechanism has its own."""
     for code, mechanism in _MECHANISMS.items():
+        if mechanism not in mechanisms:
+            continue
         salt = secrets.token_bytes(SALT_BYTES)
-        salted = salted_password(mechanism, password, salt, ITERATIONS)
-        new = alter.ScramCredentialUpsertion(name=name, mechanism=code, iterations=ITERATIONS, salt=salt, salted_password=salted)
+        salted = salted_password(mechanism, password, salt, iterations)
+        new = alter.ScramCredentialUpsertion(name=name, mechanism=code, iterations=iterations, salt=salt, salted_password=salted)
         _change(client, alter.AlterUserScramCredentialsRequest(upsertions=[new]))
 
 

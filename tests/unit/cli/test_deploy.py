@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import json
+import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -20,11 +21,13 @@ import yaml
 from broker.config import NodeConfig
 from chronik._packages import PACKAGES
 from cli.config import load, node_config
+from cli.standins.main import COMMANDS
 
 ROOT = Path(__file__).resolve().parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
 DOCKERFILE = (ROOT / "deploy" / "Dockerfile").read_text()
+IMAGE = ROOT / "deploy" / "image"
 SUBSTITUTION = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
 
 
@@ -96,9 +99,7 @@ class TestCompose:
         (build,) = [one["build"] for one in SERVICES.values() if "build" in one]
         assert (SERVICES[service]["image"], SERVICES[service]["pull_policy"]) == (SERVICES["node1"]["image"], "never")
         assert (ROOT / build["context"] / build["dockerfile"]).is_file()
-        check = re.search(r"^HEALTHCHECK .*", DOCKERFILE, re.MULTILINE | re.DOTALL)
-        assert check is not None and "/health/ready" in check[0]
-        assert "CHRONIK_ADMIN_PORT" in check[0] and "CHRONIK_ADMIN_PORT" in environment(service)
+        assert re.search(r"^HEALTHCHECK .*/health.py", DOCKERFILE, re.MULTILINE) and "CHRONIK_ADMIN_PORT" in environment(service)
 
     def test_docker_accepts_the_compose_file(self) -> None:
         if shutil.which("docker") is None or subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode:
@@ -127,9 +128,39 @@ class TestImage:
         assert project["project"]["readme"] in set(self.copied())
 
     def test_the_image_starts_an_existing_program(self) -> None:
-        project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-        entry = re.search(r'^ENTRYPOINT \["(.+)"\]$', DOCKERFILE, re.MULTILINE)
-        assert entry is not None and entry[1] in project["project"]["scripts"]
+        (entry,) = re.findall(r'^ENTRYPOINT \["/opt/chronik-image/(.+)"\]$', DOCKERFILE, re.MULTILINE)
+        assert os.access(IMAGE / entry, os.X_OK)
+
+    @pytest.mark.parametrize(
+        ("command", "output"),
+        [
+            ("$ENTRY", "server"),
+            ("$ENTRY start --log debug", "server start --log debug"),
+            ("$ENTRY --version", "server --version"),
+            ("$ENTRY config check", "server config check"),
+            ("$ENTRY sh -c 'echo one && echo two'", "one\ntwo"),
+            ("./entrypoint.sh ./run.sh", "server start"),
+            ("$ENTRY etc/kafka/docker/run", "server start"),
+            ("echo 'echo added' >> etc/confluent/docker/ensure && etc/confluent/docker/run", "added\nserver start"),
+            ("opt/kafka/bin/kafka-server-start.sh a.properties --override b=c", "server start --config a.properties --kafka-setting=b=c"),
+        ],
+    )
+    def test_the_start_commands_of_kafkas_images_work(self, command: str, output: str, tmp_path: Path) -> None:
+        subprocess.run([IMAGE / "install.sh", tmp_path], check=True)
+        (tmp_path / "chronik-server").write_text('#!/bin/sh\necho server "$@"\n')
+        (tmp_path / "chronik-server").chmod(0o755)
+        variables = {"PATH": f"{tmp_path}:{Path(sys.executable).parent}:{os.defpath}", "ENTRY": str(IMAGE / "entrypoint"), "PYTHONPATH": str(ROOT)}
+        assert subprocess.check_output(command, shell=True, cwd=tmp_path, env=variables, text=True) == f"{output}\n"
+        assert {f"{name}.sh" for name in COMMANDS if name.startswith("kafka")} <= set(os.listdir(tmp_path / "opt/kafka/bin"))
+
+    @pytest.mark.parametrize(
+        ("command", "variable", "expected"),
+        [("sleep\0infinity", "KAFKA_BROKER_ID", False), ("sleep\0infinity", "KAFKA_CFG_LISTENERS", True), ("python\0chronik-server", "A", True)],
+    )
+    def test_only_a_container_for_tools_is_healthy_without_a_node(self, command: str, variable: str, expected: bool, tmp_path: Path) -> None:
+        (tmp_path / "1").mkdir()
+        (tmp_path / "1/cmdline").write_text(command)
+        assert runpy.run_path(str(IMAGE / "health.py"))["is_for_a_node"]({variable: "x"}, tmp_path) is expected
 
     @pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
     def test_the_health_check_uses_no_proxy(self, status: int, code: int) -> None:
@@ -141,11 +172,10 @@ class TestImage:
                 self.send_response(status)
                 self.end_headers()
 
-        _, *arguments = json.loads(re.findall(r"^  CMD (.+)$", DOCKERFILE, re.MULTILINE)[0])
         with HTTPServer(("127.0.0.1", 0), Handler) as server:
             threading.Thread(target=server.handle_request, daemon=True).start()
             variables = {"CHRONIK_ADMIN_PORT": str(server.server_port), "http_proxy": f"http://127.0.0.1:{server.server_port}"}
-            done = subprocess.run([sys.executable, *arguments], env=variables, capture_output=True, check=False)
+            done = subprocess.run([sys.executable, IMAGE / "health.py"], env=variables, capture_output=True, check=False)
         assert (done.returncode, asked) == (code, ["/health/ready?exclude=disk_full"])
 
 

@@ -1,0 +1,108 @@
+"""The options that Kafka's tools have in common, and the client that they describe."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import NoReturn
+
+from client.client import Client, parse_servers
+from client.errors import UnreachableError
+from client.login import Access, Login
+
+WAIT_S = 60.0
+"""Kafka's tools wait as long for a broker, and init lines rely on that."""
+RESPONSE_S = 30.0
+
+
+class Options(argparse.ArgumentParser):
+    """Reads options as Kafka does: also with one hyphen or shortened. Raises ValueError."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(prog=name, description="Chronik's stand-in for this command of Kafka. It has only the options below.")
+
+    def for_client(self, *properties_flags: str) -> Options:
+        self.add_argument("--bootstrap-server", "--broker-list", "-b", default="", metavar="HOST:PORT,...")
+        self.add_argument("--command-config", *properties_flags, dest="properties", type=Path, metavar="FILE", help="for TLS and the login")
+        return self
+
+    def switches(self, *flags: str) -> None:
+        for flag in flags:
+            self.add_argument(flag, action="store_true")
+
+    def actions(self, *flags: str) -> None:
+        """Exactly one of them must be given. Its name becomes `action`."""
+        self._choices = flags
+        group = self.add_mutually_exclusive_group()
+        for flag in flags:
+            group.add_argument(flag, dest="action", action="store_const", const=flag.removeprefix("--"))
+
+    def read(self, arguments: Sequence[str]) -> argparse.Namespace:
+        found, rest = self.parse_known_args([re.sub(r"\A-(?=[a-z][a-z.-]+(=|\Z))", "--", one) for one in arguments])
+        unknown = [one.partition("=")[0] for one in rest if one.startswith("-")]
+        if {"--zookeeper", "-z", "--authorizer-properties"}.intersection(unknown):
+            raise ValueError("there is no ZooKeeper; name a running node with --bootstrap-server HOST:PORT")
+        if unknown:
+            self.error(f"this stand-in does not support {', '.join(unknown)}")
+        if getattr(found, "action", "") is None:
+            self.error(f"give one of {', '.join(self._choices)}")
+        if rest:
+            warn(f"{len(rest)} argument(s) belong to no option, and are ignored as in Kafka")
+        return found
+
+    def error(self, message: str) -> NoReturn:
+        raise ValueError(f"{message}; see --help, or use kraft-ctl or Kafka's own tool")
+
+
+def warn(text: str) -> None:
+    print(f"warning: {text}", file=sys.stderr)
+
+
+def pairs(texts: Iterable[str], flag: str) -> dict[str, str]:
+    """The error shows no text, which may be a password."""
+    found = [text.partition("=") for text in texts]
+    if not all(name.strip() and equals for name, equals, _ in found):
+        raise ValueError(f"{flag} takes NAME=VALUE")
+    return {name.strip(): value for name, _, value in found}
+
+
+def connect(given: argparse.Namespace, wait_s: float = WAIT_S) -> Client:
+    """A client whose cluster has answered."""
+    if not given.bootstrap_server.strip():
+        raise ValueError("--bootstrap-server is missing; give HOST:PORT of a node")
+    texts = (re.sub(r"\A\w+://", "", text.strip()) for text in given.bootstrap_server.split(","))
+    servers = parse_servers(",".join(f"localhost{text}" if text.startswith(":") else text for text in texts))
+    client = Client(servers, min(RESPONSE_S, max(wait_s, 1)), access=_access(given.properties) if given.properties else Access())
+    end = time.monotonic() + wait_s
+    while True:
+        try:
+            client.metadata([])
+            return client
+        except UnreachableError:
+            if time.monotonic() > end:
+                raise
+            time.sleep(0.25)
+
+
+def _access(path: Path) -> Access:
+    from broker.mirror.connection import client_context
+    from cli.ctl.client_properties import read_access
+
+    try:
+        access, unused = read_access(path)
+        if access.token_url:
+            raise ValueError("this stand-in does not support OAUTHBEARER; use kraft-ctl")
+        tls = client_context(access) if access.tls else None
+    except (ValueError, OSError) as error:
+        raise ValueError(f"{path}: {error}") from None
+    if unused:
+        warn(f"these settings in {path} have no effect: {', '.join(unused)}")
+    return Access(Login(access.user, access.password, access.mechanism) if access.mechanism else None, tls)
+
+
+def numbers(values: Iterable[int]) -> str:
+    return ",".join(map(str, values))
