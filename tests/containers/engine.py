@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 
+import certifi
+
 from tests.chaos import namespaces
 
 MOUNTS = 'for folder in etc var/lib run; do mount --bind "$0/$folder" "/$folder" || exit; done; cd /var/lib/chronik && exec "$@"'
@@ -19,8 +21,9 @@ PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 
 
 class Container:
-    def __init__(self, root, member, names, environment=()):
-        """`names`: the member for each host name."""
+    def __init__(self, root, member, names, environment=(), address_of=namespaces.address):
+        """`names`: the member for each host name. `address_of`: the address that the name of a member gets."""
+        self._address_of = address_of
         self.root, self.member, self.address = root, member, namespaces.address(member)
         self.environment = {"PATH": PATH, **dict(environment)}
         self.process = None
@@ -28,11 +31,12 @@ class Container:
             (root / folder).mkdir(parents=True, exist_ok=True)
         for name in ("passwd", "group"):
             shutil.copy(f"/etc/{name}", root / "etc")
+        self.write("/etc/ssl/certs/ca-certificates.crt", Path(certifi.where()).read_text())  # obstore needs some, also for HTTP
         self.write("/etc/nsswitch.conf", "hosts: files\n")
         self.set_names(names)
 
     def set_names(self, names):
-        self.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{namespaces.address(member)} {name}\n" for name, member in names.items()))
+        self.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{self._address_of(member)} {name}\n" for name, member in names.items()))
 
     def write(self, path, text):
         file = self.root / path.lstrip("/")
@@ -73,6 +77,20 @@ class Container:
                     Thread(target=_copy, args=pair, daemon=True).start()
 
         Thread(target=accept, daemon=True).start()
+
+
+def ipv6_address(member):
+    return f"fd83:{member + 1}::2"
+
+
+def add_ipv6(members):
+    """Give the host and the members 1 to `members` an IPv6 address, too."""
+    run(["ip", "netns", "exec", "router", "sysctl", "-q", "-w", "net.ipv6.conf.all.forwarding=1"])
+    for member in range(members + 1):
+        ip, gateway = ["ip", "-n", f"member-{member}"] if member else ["ip"], f"fd83:{member + 1}::1"
+        run([*ip, "address", "add", f"{ipv6_address(member)}/64", "dev", "eth0", "nodad"])
+        run(["ip", "-n", "router", "address", "add", f"{gateway}/64", "dev", f"member-{member}", "nodad"])
+        run([*ip, "-6", "route", "add", "default", "via", gateway])
 
 
 def _copy(source, target):

@@ -10,6 +10,7 @@ from threading import Thread
 import httpx
 import yaml
 
+from raft.address import join_address
 from tests.chaos import namespaces
 from tests.containers.engine import Container, run
 
@@ -27,14 +28,23 @@ def render(values):
 
 
 class Pod(Container):
-    def __init__(self, folder, objects, number, names, secret):
+    def __init__(self, folder, objects, number, names, secret, address_of=namespaces.address):
         name = f"chronik-{number}"
-        super().__init__(folder / name, names[f"{name}.{DOMAIN}"], names, {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "443"})
+        variables = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "443", "AWS_EC2_METADATA_DISABLED": "true"}
+        super().__init__(folder / name, names[f"{name}.{DOMAIN}"], names, variables, address_of)
+        self.ip = address_of(self.member)
         spec = objects["StatefulSet", "chronik"]["spec"]["template"]["spec"]
         (self.spec,) = spec["containers"]
-        fields = {"metadata.name": name, "status.hostIP": HOST, "spec.nodeName": f"machine-{number}", f"metadata.labels['{ZONE}']": f"zone-{number}"}
+        fields = {"metadata.name": name, "spec.nodeName": f"machine-{number}", f"metadata.labels['{ZONE}']": f"zone-{number}"}
+        fields |= {"status.hostIP": address_of(namespaces.CLIENT), "status.podIPs": self.ip}
         for variable in self.spec["env"]:
-            value = variable["value"] if "value" in variable else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+            match variable:
+                case {"valueFrom": {"fieldRef": field}}:
+                    value = fields[field["fieldPath"]]
+                case {"valueFrom": {"secretKeyRef": entry}}:
+                    value = secret[entry["key"]]
+                case _:
+                    value = variable["value"]
             self.environment[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda found: self.environment[found[1]], value)
         places = {mount["name"]: mount["mountPath"] for mount in self.spec["volumeMounts"]}
         for volume in spec["volumes"]:
@@ -49,7 +59,7 @@ class Pod(Container):
     def passes(self, probe):
         get = self.spec[probe]["httpGet"]
         (port,) = (port["containerPort"] for port in self.spec["ports"] if port["name"] == get["port"])
-        return httpx.get(f"http://{self.address}:{port}{get['path']}", trust_env=False).is_success
+        return httpx.get(f"http://{join_address(self.ip, port)}{get['path']}", trust_env=False).is_success
 
 
 class _Machines(BaseHTTPRequestHandler):

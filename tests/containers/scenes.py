@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -10,7 +11,7 @@ import httpx
 
 from tests.certificates import make_authority, make_certificate
 from tests.chaos import namespaces
-from tests.containers.engine import Container, run
+from tests.containers.engine import Container, add_ipv6, ipv6_address, run
 from tests.containers.pods import DOMAIN, HOST, Pod, render, serve_machines
 from tests.processes import wait_until
 
@@ -39,6 +40,7 @@ def advertised(outside):
 def compose(folder, stack):
     services = json.loads(run(["docker-compose", "-f", str(ROOT / "docker-compose.yml"), "config", "--format", "json"]))["services"]
     health, entry, arguments = map(json.loads, re.findall(r"(?:CMD|ENTRYPOINT) (\[.*\])", (ROOT / "deploy/Dockerfile").read_text()))
+    health, entry = ([part.replace("/opt/chronik-image", str(ROOT / "deploy/image")) for part in command] for command in (health, entry))
     names = {name: member for member, name in enumerate(services, 1)}
     nodes = [Container(folder / name, names[name], names, service["environment"]) for name, service in services.items()]
     for node, service in zip(nodes, services.values(), strict=True):
@@ -119,7 +121,59 @@ def secured_helm(folder, stack):
     exchange(Container(folder / "application", APPLICATION, PODS | {SERVICE: 3}), ["-b", SERVICE, *login], ["-b", f"{HOST}:30092", *login])
 
 
-SCENES = {scene.__name__: scene for scene in (compose, helm, secured_helm)}
+def ipv6_helm(folder, stack):
+    add_ipv6(APPLICATION)
+    objects = render({"external": {"type": "NodePort"}, "kafka": {"num.partitions": 3}, "restProxy": {"enabled": True}})
+    pods = [Pod(folder, objects, number, PODS, {}, ipv6_address) for number in range(3)]
+    for pod in pods:
+        stack.callback(pod.stop)
+    wait_for("readinessProbe", pods)
+    application = Container(folder / "application", APPLICATION, PODS | {SERVICE: 3}, address_of=ipv6_address)
+    for partition in "012":
+        application.run("kcat", "-b", SERVICE, "-P", "-t", "orders", "-p", partition, text=f"record-{partition}\n")
+    check_records(application, ["-b", SERVICE])
+    assert advertised(["-b", f"[{pods[0].ip}]:9094"]) == [f"{ipv6_address(0)}:{port}" for port in (30092, 30093, 30094)]
+    wait_until("a healthy cluster", lambda: pods[2].run("kraft-ctl", "health").startswith("healthy"), 120)
+    consumer = httpx.post(f"http://[{pods[1].ip}]:8082/consumers/billing", json={"name": "one"}, trust_env=False, timeout=60).json()
+    assert consumer["base_uri"] == f"http://chronik-1.{DOMAIN}:8082/consumers/billing/instances/one"
+
+
+def bucket_helm(folder, stack):
+    """A pod with an empty volume restores what another has saved."""
+    keys = {"AWS_ACCESS_KEY_ID": "testkey", "AWS_SECRET_ACCESS_KEY": "testsecret"}
+    variables = {"HOME": str(folder), "MINIO_ROOT_USER": "testkey", "MINIO_ROOT_PASSWORD": "testsecret", "AWS_EC2_METADATA_DISABLED": "true"}
+    store = Container(folder / "store", 5, {}, variables | dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off"))
+    (folder / "objects/test").mkdir(parents=True)
+    store.start([MINIO, "server", str(folder / "objects"), "--address", f"{store.address}:9000", "--quiet"])
+    stack.callback(store.stop)
+    endpoint = f"http://{store.address}:9000"
+    wait_until("the store", lambda: httpx.get(f"{endpoint}/minio/health/cluster", trust_env=False).is_success, 120)
+    application = Container(folder / "application", APPLICATION, PODS | {SERVICE: 1})
+
+    def start(name, **remote):
+        remote |= {"url": f"s3://test/{name}", "endpoint": endpoint, "region": "us-east-1", "keys": {"secretName": "bucket"}}
+        pod = Pod(folder / name, render({"replicas": 1, "kafka": {"num.partitions": 3}, "remote": remote}), 0, PODS, keys)
+        stack.callback(pod.stop)
+        wait_for("readinessProbe", [pod])
+        return pod
+
+    def backups():
+        return {path.name for path in (folder / "objects/test/old").glob("**/manifests/*")}
+
+    old = start("old", backupInterval="1s")
+    for partition in "012":
+        application.run("kcat", "-b", SERVICE, "-P", "-t", "orders", "-p", partition, text=f"record-{partition}\n")
+    for _ in range(2):  # the first one may have begun before the last record
+        before = backups()
+        application.run("kcat", "-b", SERVICE, "-P", "-t", "other", text="change\n")
+        wait_until("a further backup", lambda before=before: backups() - before, 120)
+    assert old.stop() == 0
+    start("new", restoreFrom="s3://test/old")
+    check_records(application, ["-b", SERVICE])
+
+
+MINIO = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio")
+SCENES = {scene.__name__: scene for scene in (compose, helm, secured_helm, ipv6_helm, bucket_helm)}
 
 if __name__ == "__main__":
     namespaces.enter("tests.containers.scenes", sys.argv[1:])

@@ -10,7 +10,7 @@ import pytest
 from tests.chaos import namespaces
 from tests.containers.engine import run
 from tests.containers.pods import CHART, render
-from tests.containers.scenes import SCENES
+from tests.containers.scenes import MINIO, SCENES
 
 MISSING = [tool for tool in ("helm", "docker-compose", "kcat") if not shutil.which(tool)]
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")]
@@ -18,10 +18,10 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.skipif(boo
 
 @pytest.mark.parametrize("scene", SCENES)
 def test_rendered_nodes_serve_the_host_and_other_containers(scene, tmp_path):
-    if reason := namespaces.why_unusable():
+    if reason := namespaces.why_unusable() or (scene == "bucket_helm" and not MINIO and "needs minio"):
         pytest.skip(reason)
     done = subprocess.run([sys.executable, "-m", "tests.containers.scenes", scene, str(tmp_path)], check=False)
-    assert done.returncode == 0, "\n".join(f"{log}:\n{log.read_text()[-1500:]}" for log in tmp_path.glob("*/log"))
+    assert done.returncode == 0, "\n".join(f"{log}:\n{log.read_text()[-1500:]}" for log in tmp_path.glob("**/log"))
 
 
 def test_the_chart_passes_helms_linter():
@@ -39,12 +39,35 @@ def test_settings_arrive_as_typed():
     assert tomllib.loads(objects["ConfigMap", "chronik"]["data"]["chronik.toml"])["kafka"] == kafka | {"default.replication.factor": 5}
 
 
+def test_large_numbers_keep_their_digits():
+    values = {"image": {"tag": 20260101}, "podSecurityContext": {"runAsUser": 1000680000}, "kafka": {"log.retention.ms": 2**63 - 1}}
+    objects = render(values)
+    pod = objects["StatefulSet", "chronik"]["spec"]["template"]["spec"]
+    assert (pod["containers"][0]["image"], pod["securityContext"]["runAsUser"]) == ("chronik:20260101", 1000680000)
+    assert tomllib.loads(objects["ConfigMap", "chronik"]["data"]["chronik.toml"])["kafka"]["log.retention.ms"] == 2**63 - 1
+
+
+def test_extra_volumes_are_mounted():
+    volume, mount = {"name": "stores", "secret": {"secretName": "stores"}}, {"name": "stores", "mountPath": "/stores"}
+    pod = render({"extraVolumes": [volume], "extraVolumeMounts": [mount]})["StatefulSet", "chronik"]["spec"]["template"]["spec"]
+    assert volume in pod["volumes"] and mount in pod["containers"][0]["volumeMounts"]
+
+
+def test_the_service_keeps_a_client_on_one_node():
+    service = render({"restProxy": {"enabled": True}, "ipFamilyPolicy": "PreferDualStack"})["Service", "chronik"]["spec"]
+    assert (service["sessionAffinity"], service["ipFamilyPolicy"]) == ("ClientIP", "PreferDualStack")
+    assert [port["port"] for port in service["ports"]] == [9092, 8080, 8082]
+
+
 @pytest.mark.parametrize(
     ("values", "named"),
     [
         ({"protocol": "SASL_SSL"}, "tls.secretName"),
         ({"external": {"type": "LoadBalancer", "hosts": ["a"]}}, "external.hosts"),
         ({"external": {"type": "NodePort", "sourceRanges": ["127.0.0.0/8"]}}, "only a LoadBalancer"),
+        ({"kafka": {"log.retention.bytes": 2**53 + 1}}, "put it in quotes"),
+        ({"remote": {"backupInterval": "60s"}}, "set remote.url"),
+        ({"remote": {"url": "s3://b/a", "restoreFrom": "s3://b/a/"}}, "another prefix"),
         ({"replicaCount": 3}, "replicaCount"),
     ],
 )

@@ -41,7 +41,21 @@ tls:
   secretName: ""  # a Secret with tls.crt, tls.key and ca.crt; for the Raft port, the admin port and listeners with SSL
 
 schemaRegistry:
-  enabled: false
+  enabled: false  # on port 8081
+restProxy:
+  enabled: false  # on port 8082
+
+# The bucket for tiered topics and the continuous backup.
+remote:
+  url: ""  # such as s3://bucket/prefix; each cluster needs its own prefix
+  endpoint: ""  # for a store other than Amazon's
+  region: ""
+  keys:  # for s3://; without a Secret, the role of the service account or of the machine applies
+    secretName: ""
+    accessKey: AWS_ACCESS_KEY_ID  # the names of the two entries in the Secret
+    secretKey: AWS_SECRET_ACCESS_KEY
+  backupInterval: ""  # such as 60s
+  restoreFrom: ""  # the URL of a backup with which a new cluster begins; remove it afterwards
 
 rack:
   # Where a pod finds its zone. `pod`: its own label, which Kubernetes sets from 1.35 on. `node`: its machine's, which needs a ClusterRole.
@@ -50,6 +64,8 @@ rack:
 onePerMachine: true  # false for a trial on fewer machines than replicas
 minReadySeconds: 30  # the pause between two pods in an upgrade
 clusterDomain: cluster.local
+ipFamilyPolicy: ""  # of the services; PreferDualStack for both IPv4 and IPv6
+serviceAccountAnnotations: {}  # such as the role for the bucket
 podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
 podAnnotations: {}
 nodeSelector: {}

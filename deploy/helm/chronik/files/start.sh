@@ -1,12 +1,19 @@
 # Starts the node of a pod. Its id and its outside address follow from the number at the end of the pod's name.
 set -eu
 export CHRONIK_NODE_ID="${POD_NAME##*-}"
+case "$POD_IPS" in *:*)
+    # These addresses accept IPv4, too. Those that the values name stay.
+    grep -q '^kafka_host ' /etc/chronik/chronik.toml || export CHRONIK_KAFKA_HOST="${CHRONIK_KAFKA_HOST:-::}"
+    grep -q '^admin_host ' /etc/chronik/chronik.toml || export CHRONIK_ADMIN_HOST="${CHRONIK_ADMIN_HOST:-::}"
+    grep -q '^cluster.node_addr ' /etc/chronik/chronik.toml || export CHRONIK_NODE_ADDR="${CHRONIK_NODE_ADDR:-[::]:9093}"
+esac
 if [ -n "${EXTERNAL_TYPE:-}" ]; then
     host=$(sed -n "$((CHRONIK_NODE_ID + 1))p" /etc/chronik/external-hosts)
     port=9094
     if [ "$EXTERNAL_TYPE" = NodePort ]; then
         host="${host:-$HOST_IP}" port=$((FIRST_NODE_PORT + CHRONIK_NODE_ID))
     fi
+    case "$host" in *:*) host="[$host]" ;; esac
     export KAFKA_ADVERTISED_LISTENERS="$KAFKA_ADVERTISED_LISTENERS,EXTERNAL://${host:?external.hosts has no name for this pod}:$port"
 fi
 if [ -n "${MACHINE_NAME:-}" ]; then
@@ -17,4 +24,4 @@ if [ -n "${ZONE:-}" ]; then
 elif [ -n "${ZONE+set}" ]; then
     echo "no label topology.kubernetes.io/zone was found, so this node has no rack; see rack.from in the chart's values" >&2
 fi
-exec chronik-server start --config /etc/chronik/chronik.toml
+exec chronik-server start --config /etc/chronik/chronik.toml ${RESTORE_FROM:+--restore-from "$RESTORE_FROM"}

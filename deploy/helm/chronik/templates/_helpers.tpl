@@ -19,7 +19,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- include "chronik.settings" (dict "values" $value "prefix" (print $.prefix $name ".") "quote" $.quote) }}
 {{- else if not (kindIs "invalid" $value) }}
 {{- /* Helm reads numbers as floats, which rounds Kafka's "no limit" out of range. */}}
-{{ $.quote }}{{ $.prefix }}{{ $name }}{{ $.quote }} = {{ regexReplaceAll "^9223372036854776000$" (toJson $value) "9223372036854775807" }}
+{{- $text := regexReplaceAll "^9223372036854776000$" (toJson $value) "9223372036854775807" }}
+{{- if and (kindIs "float64" $value) (ge (float64 $value) 9007199254740992.0) (ne $text "9223372036854775807") }}
+{{- fail (printf "Helm rounds a number as large as that of %s%s: put it in quotes" $.prefix $name) }}
+{{- end }}
+{{ $.quote }}{{ $.prefix }}{{ $name }}{{ $.quote }} = {{ $text }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -49,6 +53,22 @@ kafka_tls.live_ca_file = "/etc/chronik-tls/ca.crt"
 {{- end }}
 {{- if .Values.schemaRegistry.enabled }}
 schema_registry_port = 8081
+{{- end }}
+{{- if .Values.restProxy.enabled }}
+rest_proxy_port = 8082
+{{- end }}
+{{- with .Values.remote }}
+{{- if and .backupInterval (not .url) }}
+{{- fail "remote.backupInterval needs a bucket: set remote.url" }}
+{{- end }}
+{{- if and .restoreFrom (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
+{{- fail "remote.url is the backup that is restored: give the new cluster another prefix" }}
+{{- end }}
+{{- range $name, $value := dict "url" .url "endpoint" .endpoint "region" .region "backup_interval" .backupInterval }}
+{{- if $value }}
+remote.{{ $name }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- include "chronik.settings" (dict "values" .Values.config "prefix" "" "quote" "") }}
 

@@ -4,6 +4,7 @@ kind: ServiceAccount
 metadata:
   name: {{ $name }}
   labels: {{- include "chronik.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.serviceAccountAnnotations }}
 automountServiceAccountToken: {{ eq .Values.rack.from "node" }}
 {{- if eq .Values.rack.from "node" }}
 ---

@@ -16,6 +16,9 @@ metadata:
   annotations: {{ toJson $external.annotations }}
 spec:
   type: {{ $external.type }}
+  {{- with $.Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   publishNotReadyAddresses: true  # a node with a full disk is not ready, but serves readers
   {{- with $external.sourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}

@@ -7,6 +7,9 @@ metadata:
   labels: {{- include "chronik.labels" . | nindent 4 }}
 spec:
   clusterIP: None
+  {{- with .Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   publishNotReadyAddresses: true
   selector: {{- include "chronik.labels" . | nindent 4 }}
   ports:
@@ -22,10 +25,16 @@ metadata:
   labels: {{- include "chronik.labels" . | nindent 4 }}
 spec:
   sessionAffinity: ClientIP  # a login to the console is valid on one node
+  {{- with .Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   selector: {{- include "chronik.labels" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}
     - {name: admin, port: 8080}
     {{- if .Values.schemaRegistry.enabled }}
     - {name: registry, port: 8081}
+    {{- end }}
+    {{- if .Values.restProxy.enabled }}
+    - {name: rest, port: 8082}
     {{- end }}

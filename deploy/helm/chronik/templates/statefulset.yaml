@@ -10,7 +10,7 @@ spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel  # no node is ready without a majority; upgrades still go one by one
-  minReadySeconds: {{ .Values.minReadySeconds }}
+  minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "chronik.labels" . | nindent 6 }}
   template:
@@ -52,13 +52,16 @@ spec:
       containers:
         - name: chronik
           {{- $repository := required "build deploy/Dockerfile, push the image, and set image.repository" .Values.image.repository }}
-          image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- $tag := .Values.image.tag | default .Chart.AppVersion }}
+          image: "{{ $repository }}:{{ kindIs "string" $tag | ternary $tag (int64 $tag) }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [sh, /etc/chronik/start.sh]
           envFrom: {{ toJson .Values.envFrom }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_IPS
+              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: CHRONIK_ADVERTISED_NODE_ADDR
               value: {{ $host }}:9093
             - name: KAFKA_LISTENERS
@@ -82,6 +85,22 @@ spec:
             - name: MACHINE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
+            {{- if and .Values.restProxy.enabled (not (hasKey .Values.config "rest_proxy_url")) }}
+            - name: CHRONIK_REST_PROXY_URL  # a consumer lives on one node
+              value: {{ if .Values.tls.secretName }}https{{ else }}http{{ end }}://{{ $host }}:8082
+            {{- end }}
+            {{- with .Values.remote.keys }}
+            {{- if .secretName }}
+            - name: CHRONIK_REMOTE_ACCESS_KEY
+              valueFrom: {secretKeyRef: {name: {{ quote .secretName }}, key: {{ quote .accessKey }}}}
+            - name: CHRONIK_REMOTE_SECRET_KEY
+              valueFrom: {secretKeyRef: {name: {{ quote .secretName }}, key: {{ quote .secretKey }}}}
+            {{- end }}
+            {{- end }}
+            {{- with .Values.remote.restoreFrom }}
+            - name: RESTORE_FROM
+              value: {{ quote . }}
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -89,11 +108,17 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: raft, containerPort: 9093}
             - {name: admin, containerPort: 8080}
+            {{- if .Values.schemaRegistry.enabled }}
+            - {name: registry, containerPort: 8081}
+            {{- end }}
+            {{- if .Values.restProxy.enabled }}
+            - {name: rest, containerPort: 8082}
+            {{- end }}
           startupProbe:  # a node that waits for the others must not be restarted
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 300
+            failureThreshold: {{ if .Values.remote.restoreFrom }}302400{{ else }}300{{ end }}  # a restore opens no port, and gets a week
           livenessProbe:
             httpGet: {path: /health/live, port: admin}
             timeoutSeconds: 5
