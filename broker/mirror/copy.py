@@ -182,4 +182,5 @@ class Copy:
         lag = None if self.source_end is None else max(0, self.source_end - max(end, stored.start_offset))
         lag_ms = 0 if lag == 0 and not reason else max(0, self._wall_time_ms() - self._complete_ms)
         opened = len(partition.producers.transactions.open)
-        return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning)
+        open_offset = partition.last_stable_offset if opened else None
+        return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning, open_offset)

@@ -214,8 +214,15 @@ class Promotion:
 
 
 def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus], now_ms: int) -> dict[str, Handover]:
-    """A forced promotion may copy a little more than these ends. A revert finds such records on both sides, and passes over them."""
-    ends = {name: tuple(one.end_offset or 0 for one in found) for name, found in by_topic(partitions).items()}
+    """A forced promotion may copy a little more than these ends. A revert finds such records on both sides, and passes over them.
+
+    The sides may differ from the first open transaction on: it is aborted here, and the source may still commit it.
+    """
+
+    def end(one: PartitionStatus) -> int:
+        return (one.end_offset or 0) if one.open_offset is None else one.open_offset
+
+    ends = {name: tuple(map(end, found)) for name, found in by_topic(partitions).items()}
     return {one.name: Handover(one.topic_id, one.origin.source_id, ends[one.name], time_ms=now_ms) for one in copies if one.origin is not None}
 
 

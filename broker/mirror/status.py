@@ -27,7 +27,10 @@ class State(StrEnum):
 
 
 class PartitionStatus(msgspec.Struct, frozen=True):
-    """`lag`: offsets that are missing. `lag_ms`: time since nothing was missing, or since its leader took over. None: unknown."""
+    """`lag`: offsets that are missing. `lag_ms`: time since nothing was missing, or since its leader took over. None: unknown.
+
+    `open_offset` is where the first open transaction begins, if there is one.
+    """
 
     topic: str
     partition: int
@@ -39,6 +42,7 @@ class PartitionStatus(msgspec.Struct, frozen=True):
     open_transactions: int = 0
     reason: str = ""
     warning: str = ""
+    open_offset: int | None = None
 
 
 class NodeReport(msgspec.Struct, frozen=True):

@@ -16,9 +16,9 @@ from broker.partition.partition import Partition
 from broker.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
 from broker.records.batch import HEADER, TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
-from broker.records.control import Marker
+from broker.records.control import Marker, marker_batch
 from broker.records.reader import Record, read_batch
-from tests.simulation.test_mirror import begin  # noqa: F401
+from tests.simulation.test_mirror import TRANSACTIONS, begin  # noqa: F401
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.whole.events import Events
 from tests.simulation.whole.process import WALL_MS
@@ -64,15 +64,17 @@ class Writes:
 class Moved:
     """A promoted topic with two partitions. `acknowledged` has the values that clients have written here, by partition and offset."""
 
-    def __init__(self, move):
+    def __init__(self, move, force):
         self.move, self.nodes, self.logs = move, move.cluster.nodes, move.source.logs
         self.writes, self.values = Writes(move.source), (b"%d" % number for number in count())
         self.acknowledged = [{}, {}]
         for log in self.logs:
             move.write(log, 3)
+        if force:
+            move.write(self.logs[0], transactional=True)
         move.create()
         move.wait_for_copy()
-        move.wait(lambda: move.promote().get("promoted"))
+        move.wait(lambda: move.promote(force=force).get("promoted"))
         move.wait(lambda: not move.cluster.why_not_settled())
 
     def leader(self, number):
@@ -138,10 +140,10 @@ def moved(begin, monkeypatch):  # noqa: F811
     async def at_once(function, *arguments):
         return function(*arguments)
 
-    def moved(seed=2, nodes=1, **settings):
+    def moved(seed=2, nodes=1, force=False, **settings):
         move = begin(seed, nodes, (0, 0))
         move.source.settings.update({name.replace("_", "."): value for name, value in settings.items()})
-        return Moved(move)
+        return Moved(move, force)
 
     monkeypatch.setattr(asyncio, "to_thread", at_once)
     return moved
@@ -221,6 +223,16 @@ def test_a_revert_that_is_cancelled_after_records_were_sent(moved):
     moved.revert()
     moved.check()
     assert moved.logs[0].committed == 4
+
+
+def test_a_transaction_that_only_the_source_commits_is_a_difference(moved):
+    moved = moved(force=True)
+    moved.logs[0].append(marker_batch(Marker(TRANSACTIONS, 0, 77, True), WALL_MS))
+    assert moved.move.ask("checked_status", "old", "")["missing"] == ["copied-0 was promoted without the source's offsets 3 to 4"]
+    assert "from offset 3 on are not here" in moved.attempt()["error"]
+    assert not moved.write(0)
+    moved.revert(keep_diverged=True)
+    assert moved.logs[0].end == 6
 
 
 def test_offsets_that_have_expired_in_the_source_come_back(moved):
