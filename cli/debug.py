@@ -56,8 +56,11 @@ class DumpOptions(NamedTuple):
 
 def dump(path: Path, output_format: str, options: DumpOptions = DumpOptions(), pause: Callable[[], None] = lambda: sleep(FOLLOW_S)) -> int:
     """Print the entries of the partitions that `path` means, one per line. Returns DAMAGE when a checksum is wrong."""
+    from cli.objects import find_objects
     from wal.tools import inspect
 
+    if (objects := find_objects(path)) is not None:
+        return _dump_objects(objects, output_format, options)
     span, code = inspect.Span(*_span(options)), Exit.OK
     shown: inspect.Shown = {}
     try:
@@ -76,6 +79,20 @@ def dump(path: Path, output_format: str, options: DumpOptions = DumpOptions(), p
         return code
 
 
+def _dump_objects(objects: Iterator[tuple[str, bytes]], output_format: str, options: DumpOptions) -> int:
+    from cli.objects import object_rows
+
+    (first, last, by_offset), code = _span(options), Exit.OK
+    if options.follow or ((options.first or options.last) and not by_offset):
+        raise StartError(Exit.USAGE, "tiered objects never change and have no indexes; leave out --follow, and use offsets as in --from offset:100")
+    for name, data in objects:
+        for row, content in object_rows(name, data, first, last, options.records):
+            if row["checksum"] != "ok":
+                code = Exit.DAMAGE
+            _print_row(row, content if options.records else None, output_format)
+    return code
+
+
 def _span(options: DumpOptions) -> tuple[int, int, bool]:
     given = [text for text in (options.first, options.last) if text]
     by_offset = [text.startswith("offset:") for text in given]
@@ -88,18 +105,22 @@ def _span(options: DumpOptions) -> tuple[int, int, bool]:
 def _print_entry(info: FrameInfo, output_format: str, records: bool) -> None:
     names = [field.name for field in dataclasses.fields(info) if field.name != "payload"]
     row = {("type" if name == "kind" else name): getattr(info, name) for name in names}
-    content = []
+    content = None
     if records:
         from cli.records import content_of
 
         content = content_of(info)
-    if output_format == "json":
-        print(json.dumps({**row, "records": content} if records else row, separators=(",", ":")))
-        return
-    if info.last_index == info.index:
+    if output_format != "json" and info.last_index == info.index:
         del row["last_index"]
+    _print_row(row, content, output_format)
+
+
+def _print_row(row: Mapping[str, Any], content: list[dict[str, Any]] | None, output_format: str) -> None:
+    if output_format == "json":
+        print(json.dumps(row if content is None else {**row, "records": content}, separators=(",", ":")))
+        return
     print(_line(row))
-    for record in content:
+    for record in content or ():
         print("    " + _line(record))
 
 

@@ -188,6 +188,9 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
             if plan.workers > 1
             else []
         ),
+        "[remote]",
+        f"url = {json.dumps(f'file://{plan.directory.parent}/bucket', ensure_ascii=False)}",
+        "",
         "[kafka]",
         *(f"{json.dumps(name)} = {json.dumps(value)}" for name, value in sorted(kafka.items())),
     ]

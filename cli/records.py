@@ -16,7 +16,7 @@ from broker.records.reader import RecordError, read_batches
 from broker.settings import BROKER_SETTINGS, unknown_setting
 from raft.core.membership import MembershipFormatError, decode
 from raft.core.replica_id import node_of
-from wal.entry import META_TOPIC_ID
+from wal.entry import META_TOPIC_ID, Buffer
 from wal.errors import WalError
 from wal.tools.contents import FrameInfo
 
@@ -36,7 +36,7 @@ def content_of(info: FrameInfo) -> list[Row]:
         if kind == "data" and info.topic_id == META_TOPIC_ID.hex():
             return [_metadata(record) for record in decode_records(info.payload)]
         if kind == "data":
-            return [_shown(record._asdict()) for record in read_batches(info.payload)]
+            return records_of(info.payload)
         if kind == "command":
             command = decode_command(bytes(info.payload))
             if isinstance(command, TierState):
@@ -46,9 +46,16 @@ def content_of(info: FrameInfo) -> list[Row]:
             if isinstance(command, ShareCommand):
                 return [{"share_groups": msgspec.to_builtins(msgspec.structs.asdict(command))}]
             return [{"log_start_offset": command.offset} if isinstance(command, LogStart) else {"expired_producers": list(command.producer_ids)}]
-    except (RecordError, WalError, MembershipFormatError) as error:
+    except (WalError, MembershipFormatError) as error:
         return [{"error": str(error)}]
     return []
+
+
+def records_of(batches: Buffer) -> list[Row]:
+    try:
+        return [_shown(record._asdict()) for record in read_batches(batches)]
+    except RecordError as error:
+        return [{"error": str(error)}]
 
 
 def _metadata(record: Record) -> Row:

@@ -90,6 +90,15 @@ def unpack_index(data: bytes) -> tuple[Span, ...]:
     return _spans.decode(data)
 
 
+def index_of(data: bytes) -> tuple[Span, ...]:
+    """The spans of a whole object, found by its trailer."""
+    length, crc, magic = _TRAILER.unpack(data[-_TRAILER.size :].rjust(_TRAILER.size))
+    index = data[-_TRAILER.size - length : -_TRAILER.size]
+    if magic != _MAGIC or not index or crc32c(index) != crc:
+        raise BucketError("the end of the object is damaged or missing")
+    return unpack_index(index)
+
+
 def unpack_block(span: Span, data: bytes) -> Block:
     """The entry's index is negative, so that `Cursors` cannot take it for an entry of the log."""
     first, size = span.first_offset, span.size_bytes

@@ -145,6 +145,7 @@ class Cluster:
                 "rest_proxy_port": self._reserved.ports[-count - node_id],
                 "advertised_host": "127.0.0.1",
                 "data_dir": str(place / "data"),
+                "remote.url": f"file://{directory.absolute()}/bucket",
                 **({"cluster.node_addr": f"127.0.0.1:{raft}", "cluster.seed_nodes": seeds} if count > 1 else {}),
             }
             self.nodes[node_id] = Node(node_id, place, (kafka, raft, admin), flags)

@@ -51,11 +51,18 @@ groups:
           summary: "Clients cannot use some partitions; `kraft-ctl partitions --problems` lists them"
           runbook: docs/operations/no-leader.md
       - alert: ChronikBucketFailing
-        expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck"}) > 0
+        expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck|remote_behind"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Tiered records cannot be uploaded or read; see `kraft-ctl remote status`"
+          runbook: docs/guides/tiered-storage.md
+      - alert: ChronikBucketFillsDisk
+        expr: chronik_problems{code="remote_disk_filling"} > 0 and on (instance) predict_linear(chronik_disk_free_bytes[15m], 4 * 3600) < 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Without uploads, the disk of {{ $labels.instance }} is full within four hours; `kraft-ctl health` says when"
           runbook: docs/guides/tiered-storage.md
       - alert: ChronikFrequentElections
         expr: max(changes(chronik_raft_term[15m])) > 3

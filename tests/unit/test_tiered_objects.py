@@ -1,5 +1,6 @@
 """Tiered objects against a plain list of records."""
 
+import json
 import random
 
 import pytest
@@ -12,6 +13,8 @@ from broker.remote.bucket import BucketError
 from broker.tiering import objects
 from broker.tiering.expiry import orphans
 from broker.tiering.store import Store
+from cli.debug import DumpOptions, dump
+from cli.exits import Exit, StartError
 from tests.simulation.whole.clients import Record, build_batch
 from tests.simulation.workload import decode_values
 from wal.entry import Entry, EntryKind, range_entry
@@ -70,3 +73,31 @@ async def test_only_replaced_objects_are_orphans():
     store._get = lambda span: live[span][span.position :][: span.length]
     names = [*(span.name for span in live), *failed, *running, "t/notes"]
     assert await orphans(store, names, TierState(3, 60, spans=tuple(live)), 25) == failed
+
+
+def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(objects, "BLOCK_BYTES", 2_000)
+    entries, records = random_log(random.Random(1))
+    packed = [pack(entries, start, start + 50) for start in (0, 50)]
+    packed.append(objects.pack_index([span for span, _ in packed], "", objects.object_name("t", 0, 100, 2, bytes(16))))
+    (tmp_path / "t").mkdir()
+    for span, data in packed:
+        (tmp_path / span.name).write_bytes(data)
+
+    def rows(path, code=Exit.OK, **options):
+        assert dump(path, "json", DumpOptions(**options)) == code
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    found = rows(tmp_path, records=True)
+    assert [record["offset"] for row in found for record in row["records"]] == [offset for offset, _ in records]
+    assert [row["to"] for row in found if row["type"] == "pointer"] == [f"/{span.name}" for span, _ in packed[:2]]
+    path, whole = tmp_path / packed[1][0].name, packed[1][1]
+    (row,) = rows(path, first="offset:70", last="offset:70")
+    assert row["base_offset"] <= 70 < row["base_offset"] + row["record_count"]
+    with pytest.raises(StartError, match="offset:100"):
+        dump(path, "json", DumpOptions(first="3"))
+    rng = random.Random(1)
+    for at in (0, len(whole) - 1, *rng.sample(range(len(whole)), 30), *range(len(whole) - 20, len(whole))):
+        for damaged in (whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]):
+            path.write_bytes(damaged)
+            assert rows(path, Exit.DAMAGE, records=True)

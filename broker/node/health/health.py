@@ -10,6 +10,7 @@ from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health.certificate_watch import CertificateWatch
+from broker.node.health.disk_forecast import DiskForecast
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.mirrors import mirror_problems
 from broker.node.health.neighbours import Follower, Neighbours, NodeReport
@@ -59,6 +60,7 @@ class Health:
         self._notes = notes
         self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush)
+        self._forecast = DiskForecast()
         self._certificates = CertificateWatch(base.config)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
@@ -75,7 +77,9 @@ class Health:
         if self._progress.member is not None:
             self.neighbours.run(now_ms, self.leader_id())
         if self._progress.stage == "ready":
-            self._log.note(now_ms, self.problems())
+            problems = self.problems()
+            self._log.note(now_ms, problems)
+            self._forecast.note(now_ms, self.disk.free_bytes - self._base.store.space_needed_bytes, problems)
 
     # -- what this node knows ---------------------------------------------------------------------------------------
 
@@ -194,7 +198,8 @@ class Health:
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems
-        return found + trouble_problems(base.troubles, node) + self._certificates.problems(base.wall_time_ms()) + self._stall()
+        found += trouble_problems(base.troubles, node) + self._forecast.problems(node)
+        return found + self._certificates.problems(base.wall_time_ms()) + self._stall()
 
     def _stall(self) -> list[Problem]:
         pause_ms, at_ms = self._base.watchdog.longest_pause.get()

@@ -185,6 +185,8 @@ def test_the_written_configuration_is_complete(options):
     assert node.advertised_raft_address == f"127.0.0.1:{options.kafka_port + 11}"
     assert [seed.node_id for seed in node.seeds] == [1, 2, 3]
     assert node.data_dir == options.data_dir / "node-2" / "data"
+    assert node.remote.url == f"file://{options.data_dir}/bucket"
+    assert node_config(load({}, node_environment({"CHRONIK_REMOTE_URL": "file:///other"}), plans[1].config_path)).remote.url == "file:///other"
     assert (node.kafka["default.replication.factor"], node.kafka["num.partitions"]) == ("3", "6")
     write_config(plans[0], plans, {"default.replication.factor": "1"})
     assert tomllib.loads(plans[0].config_path.read_text())["kafka"]["default.replication.factor"] == "1"
