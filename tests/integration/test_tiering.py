@@ -1,7 +1,9 @@
 """Real clients read a tiered topic across kill -9, an outage of the bucket, a move, a full disk and damaged objects."""
 
 import json
+import os
 import signal
+import subprocess
 import time
 from contextlib import closing
 
@@ -10,7 +12,11 @@ import pytest
 from confluent_kafka import Consumer, ShareConsumer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
+import chronik
+from broker.partition.partition import EARLIEST_LOCAL
 from broker.remote.bucket import open_bucket
+from client.client import Client, parse_servers
+from client.offsets import list_offsets
 from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of, reassign
 from tests.integration.test_bucket import minio  # noqa: F401
 from tests.integration.test_mirror import ctl
@@ -54,6 +60,8 @@ def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
         cluster.wait_ready()
         last = produce(producer, "clicks", VALUES[800:])[-1]
         with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "tail", "enable.auto.commit": False})) as consumer:
+            consumer.assign([TopicPartition("clicks", 0, 0)])
+            assert consumer.poll(2) is None  # no error either
             consumer.assign([TopicPartition("clicks", 0, last)])
             assert consumer.poll(30).value() == VALUES[-1]
         server.send_signal(signal.SIGCONT)
@@ -68,6 +76,8 @@ def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
         with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "seeker"})) as consumer:
             assert consumer.offsets_for_times([TopicPartition("clicks", 0, moment)], 30)[0].offset == offsets[0]
         assert "problems: 0" in ctl(cluster, "remote verify clicks")
+        dump = [*chronik.program(), "debug", "wal-dump", "--path", f"{remote.url}/topics", "--to", "offset:0"]
+        assert "'first_offset': 0" in subprocess.check_output(dump, env=os.environ | keys, text=True)
         assert 'chronik_remote_bytes{topic="clicks"}' in cluster.nodes[new].get("/metrics")[1]
 
         admin.delete_topics(["clicks"])["clicks"].result(30)
@@ -114,3 +124,51 @@ def test_a_full_disk_gives_up_uploaded_records_and_damage_is_named(tmp_path):
         (deleted,) = admin.delete_records([TopicPartition("clicks", 0, 600)]).values()
         deleted.result(30)
         wait_until("the objects to be deleted", lambda: not list(first.parent.iterdir()))
+
+
+def test_the_broker_for_tests_has_a_bucket(kafka):
+    kafka.create_topic("clicks", config={**TIERED, "local.retention.bytes": 1})
+    for at in range(0, 300, 50):
+        kafka.produce("clicks", *VALUES[at : at + 50])
+    with Client(parse_servers(kafka.bootstrap_servers), 60) as client:
+        kafka.wait_for(lambda: list_offsets(client, {("clicks", 0): EARLIEST_LOCAL})["clicks", 0])
+    assert [record.value for record in kafka.records("clicks", 300)] == VALUES[:300]
+
+
+@pytest.mark.long
+def test_a_mirror_copies_between_buckets_and_tiering_can_be_switched_off(tmp_path):
+    def cluster(name):
+        return ProcessCluster(tmp_path / name, 1, {**SMALL, "CHRONIK_REMOTE_URL": f"file://{tmp_path}/{name}-bucket"})
+
+    def status():
+        return json.loads(ctl(target, "remote status clicks --format json"))["partitions"][0]
+
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    with cluster("old") as source, cluster("new") as target:
+        make_topic(source, "clicks", replicas=1, settings={**TIERED, "local.retention.bytes": "1"})
+        produce(producer_of(source), "clicks", VALUES[:700])
+        wait_tier(source, "local_start_offset", 500)
+        admin = AdminClient({"bootstrap.servers": source.bootstrap})
+        (deleted,) = admin.delete_records([TopicPartition("clicks", 0, 50)]).values()
+        deleted.result(30)
+        ctl(target, f"mirror create old --from {source.bootstrap}")
+        wait_until("the copy", lambda: "clicks" in ctl(target, "topic list"))
+        ctl(target, "config set topic clicks remote.storage.enable=true local.retention.bytes=1")
+        wait_tier(target, "local_start_offset", 400)
+        ctl(target, "mirror verify old")
+        ctl(target, "mirror promote old --yes --quiet-for 1ms")
+        assert consume(target, "clicks", 650) == VALUES[50:700]
+
+        ctl(target, "config set topic clicks remote.log.copy.disable=true")
+        produce(producer_of(target), "clicks", VALUES[700:])
+        wait_tier(target, "pending_bytes", 3 << 20)
+        assert status()["paused"] == "remote.log.copy.disable is true" and status()["uploaded_offset"] <= 700
+        ctl(target, "config set topic clicks remote.storage.enable=false")
+        assert consume(target, "clicks", 1150) == VALUES[50:]
+        start = status()["local_start_offset"]
+        first = min((tmp_path / "new-bucket").glob("topics/*/*/0/*/*"))
+        ctl(target, "config set topic clicks remote.log.delete.on.disable=true")
+        wait_until("the objects to be deleted", lambda: not first.exists())
+        assert consume(target, "clicks", 1200 - start) == VALUES[start:]
+        assert target.surprises() == []
