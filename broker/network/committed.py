@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from broker.protocol._generated.fetch import PartitionData
 from broker.records.batch import CONTROL_BIT, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from broker.records.control import read_marker
@@ -21,13 +23,26 @@ def committed_records(found: PartitionData, offset: int, bytes_max: int = 1 << 6
 
     Ends with the batch that reaches `bytes_max`, because a compressed response can contain a thousand times its size.
     """
+    records: list[Record] = []
+    size = 0
+    for next_offset, batch in committed_batches(found):
+        if batch is not None:
+            more = [record for record in read_batch(batch) if record.offset >= offset]
+            size += sum(map(size_in_memory, more))
+            records += more
+        offset = max(offset, next_offset)
+        if size >= bytes_max:
+            break
+    return offset, records
+
+
+def committed_batches(found: PartitionData) -> Iterator[tuple[int, memoryview | None]]:
+    """Yields (the offset after a batch, the batch). None stands for a control batch or one of an aborted transaction."""
     view = memoryview(found.records or b"")
     waiting = sorted((one.first_offset, one.producer_id) for one in found.aborted_transactions or ())
     aborted: set[int] = set()
-    records: list[Record] = []
     position = 0
-    size = 0
-    while len(view) - position >= HEADER.size and size < bytes_max:
+    while len(view) - position >= HEADER.size:
         base_offset, length, _, _, _, attributes, last_delta, _, _, producer_id, *_ = HEADER.unpack_from(view, position)
         batch = view[position : position + length + LOG_OVERHEAD_BYTES]
         if len(batch) < length + LOG_OVERHEAD_BYTES:
@@ -38,10 +53,6 @@ def committed_records(found: PartitionData, offset: int, bytes_max: int = 1 << 6
             marker = read_marker(batch)
             if marker is not None and not marker.commit:
                 aborted.discard(producer_id)
-        elif not (attributes & TRANSACTIONAL_BIT and producer_id in aborted):
-            more = [record for record in read_batch(batch) if record.offset >= offset]
-            size += sum(map(size_in_memory, more))
-            records += more
+        hidden = attributes & CONTROL_BIT or (attributes & TRANSACTIONAL_BIT and producer_id in aborted)
+        yield base_offset + last_delta + 1, None if hidden else batch
         position += len(batch)
-        offset = max(offset, base_offset + last_delta + 1)
-    return offset, records

@@ -14,7 +14,7 @@ from wal.entry import Buffer
 from wal.errors import DamageError
 
 DEFAULT_MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
-__all__ = ["DEFAULT_MAX_DECOMPRESSED_BYTES", "Record", "RecordError", "max_timestamp", "newest_timestamp", "read_batch", "read_batches"]
+__all__ = ["DEFAULT_MAX_DECOMPRESSED_BYTES", "OpenBatch", "Record", "RecordError", "max_timestamp", "newest_timestamp", "read_batch", "read_batches"]
 
 
 class Record(NamedTuple):
@@ -31,27 +31,47 @@ class RecordError(ValueError):
     """The records of a batch are damaged, truncated, or exceed the size limit."""
 
 
+class OpenBatch:
+    """One whole batch, decompressed. `data`: its `count` records. `max_bytes` limits their size. Everything raises RecordError."""
+
+    __slots__ = ("_base_offset", "_base_timestamp", "_fixed_timestamp", "count", "data")
+
+    def __init__(self, batch: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTES) -> None:
+        view = memoryview(batch)
+        if len(view) < HEADER_BYTES:
+            raise RecordError(f"{len(view)} bytes are not a batch")
+        self._base_offset, length, _, _, _, attributes, _, self._base_timestamp, newest, _, _, _, self.count = HEADER.unpack_from(view)
+        if length + LOG_OVERHEAD_BYTES != len(view):
+            raise RecordError(f"batch has {len(view)} bytes, but announces {length + LOG_OVERHEAD_BYTES}")
+        try:
+            self.data = bytes(decompress(attributes & CODEC_MASK, view[HEADER_BYTES:], max_bytes))
+        except CompressionError as cause:
+            raise RecordError(str(cause)) from cause
+        self._fixed_timestamp = newest if attributes & LOG_APPEND_TIME_BIT else None
+
+    def __iter__(self) -> Iterator[Record]:
+        data, position = self.data, 0
+        for _ in range(self.count):
+            size, position = _varint(data, position)
+            end = position + size
+            if size < 0 or end > len(data):
+                raise RecordError(f"record of {size} bytes, but only {len(data) - position} are left")
+            yield _record(data, position, end, self._base_offset, self._base_timestamp, self._fixed_timestamp)
+            position = end
+
+    def record_at(self, position: int) -> Record:
+        """`position`: one of `record_scan.record_positions`."""
+        size, position = _varint(self.data, position)
+        return _record(self.data, position, position + size, self._base_offset, self._base_timestamp, self._fixed_timestamp)
+
+    def offset_at(self, position: int) -> int:
+        after_timestamp = _varint(self.data, _varint(self.data, position)[1] + 1)[1]
+        return int(self._base_offset + _varint(self.data, after_timestamp)[0])
+
+
 def read_batch(batch: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
     """Yield the records of one whole batch. `max_bytes` limits the decompressed size. Raises RecordError."""
-    view = memoryview(batch)
-    if len(view) < HEADER_BYTES:
-        raise RecordError(f"{len(view)} bytes are not a batch")
-    base_offset, length, _, _, _, attributes, _, base_timestamp, newest, _, _, _, count = HEADER.unpack_from(view)
-    if length + LOG_OVERHEAD_BYTES != len(view):
-        raise RecordError(f"batch has {len(view)} bytes, but announces {length + LOG_OVERHEAD_BYTES}")
-    try:
-        data = bytes(decompress(attributes & CODEC_MASK, view[HEADER_BYTES:], max_bytes))
-    except CompressionError as cause:
-        raise RecordError(str(cause)) from cause
-    fixed = newest if attributes & LOG_APPEND_TIME_BIT else None
-    position = 0
-    for _ in range(count):
-        size, position = _varint(data, position)
-        end = position + size
-        if size < 0 or end > len(data):
-            raise RecordError(f"record of {size} bytes, but only {len(data) - position} are left")
-        yield _record(data, position, end, base_offset, base_timestamp, fixed)
-        position = end
+    yield from OpenBatch(batch, max_bytes)
 
 
 def read_batches(records: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:

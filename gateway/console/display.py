@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from functools import cached_property, lru_cache
+from collections.abc import Iterable
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel
 
 from broker.records.reader import Record
 from client import exact_json
+from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of
 from gateway.console.visit import Int, Visit
-from gateway.live.filters import Contents, Part
+from gateway.live.filters import Clue, Contents, Part
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
 
@@ -84,8 +86,7 @@ class Display(Contents):
         try:
             found = self._codec.decode(data, record.headers, part)
         except (DataError, RegistryError) as error:
-            if isinstance(error, RegistryError) and error.status >= 500:  # each further attempt would wait for its timeout
-                self._registry_failure = str(error)
+            self._note_failure(error)
             return {"problem": str(error)}
         return {"value": found.value, "schema_id": found.schema.id, "message": found.message} if found else {}
 
@@ -125,11 +126,28 @@ class Display(Contents):
                 return False
         return super().contains(record, part, word)
 
+    def sieve(self, clues: Iterable[Clue]) -> Sieve | None:
+        """For the clue that probably rules out most. A view shows another text than the bytes."""
+        usable = [one for one in clues if all(self._views[part] == "auto" for part in one.parts)]
+        if not usable:
+            return None
+        clue = max(usable, key=lambda one: ("value" not in one.parts, len(one.text)))
+        return Sieve(clue, lru_cache(partial(self._stores_literally, word=clue.text)))
+
     def _stores_literally(self, prefix: bytes, word: str) -> bool:
-        try:
-            return self._visit.terms.registry and self._codec.stores_literally(int.from_bytes(prefix), word)
-        except (DataError, RegistryError):
+        if self._registry_failure:
             return False
+        try:
+            return not self._visit.terms.registry or self._codec.stores_literally(int.from_bytes(prefix), word)
+        except DataError:  # no such schema, so the data is shown as it is
+            return True
+        except RegistryError as error:
+            self._note_failure(error)
+            return False
+
+    def _note_failure(self, error: Exception) -> None:
+        if isinstance(error, RegistryError) and error.status >= 500:  # each further attempt would wait for its timeout
+            self._registry_failure = str(error)
 
     def check_registry(self) -> None:
         """Raises Refused if a failure of the registry has left a record undecoded. For results in which nobody would notice that."""

@@ -11,14 +11,17 @@ from math import inf
 from typing import Any, NamedTuple
 
 from broker.records.reader import Record
-from client.committed import size_in_memory
+from client.committed import OBJECT_BYTES, size_in_memory
 from gateway.console.reading import Ranges
+from gateway.console.sieve import Skipped
 
 FIRST_WINDOW = 4
 WINDOWS_BYTES = 2 << 20
 """Of all partitions together; beyond it, windows shrink."""
 RECORDS_MAX = 20_000
 """A window that has grown over a gap can be full of records. Reading stops at so many."""
+SKIPPED_PER_RECORD = 16
+"""So many records that a sieve has ruled out count as one. They need no memory, but time."""
 
 
 class Page(NamedTuple):
@@ -30,18 +33,21 @@ class Page(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A record, or with an infinite `order` the end of a window. `rest`: what is left of the partition afterwards."""
+    """A record, some skipped ones, or with an infinite `order` the end of a window. `rest`: what is left of the partition afterwards."""
 
     order: float
     partition: int
     rest: range
+    records: int = 0
     row: Any = None
 
 
 class Pager:
-    """`read(ranges)` yields (partition, record). `select(partition, record)` returns the row of a record, or None if it is not wanted."""
+    """`read(ranges)` yields (partition, record or Skipped). `select(partition, record)` returns its row, or None if it is not wanted."""
 
-    def __init__(self, read: Callable[[Ranges], Iterable[tuple[int, Record]]], select: Callable[[int, Record], Any], backwards: bool) -> None:
+    def __init__(
+        self, read: Callable[[Ranges], Iterable[tuple[int, Record | Skipped]]], select: Callable[[int, Record], Any], backwards: bool
+    ) -> None:
         self._read = read
         self._select = select
         self._backwards = backwards
@@ -54,7 +60,7 @@ class Pager:
         rows, scanned = [], 0
         for step in heapq.merge(*partitions, key=lambda step: step.order):
             rest[step.partition] = step.rest
-            scanned += step.order != -inf
+            scanned += step.records
             if step.row is not None:
                 rows.append(step.row)
             if len(rows) >= rows_max or (step.order == -inf and step.rest and is_late()):
@@ -79,17 +85,23 @@ class Pager:
         windows = {number: _Window() for number in ranges}
         for number, record in self._read({number: span[-width:] if self._backwards else span[:width] for number, span in ranges.items()}):
             window, span = windows[number], ranges[number]
-            if len(window.steps) >= RECORDS_MAX:
+            if len(window.steps) + window.skipped // SKIPPED_PER_RECORD >= RECORDS_MAX:
                 window.complete = False
                 break
-            window.size_bytes += size_in_memory(record)
-            rest = range(span.start, record.offset) if self._backwards else range(record.offset + 1, span.stop)
-            window.steps.append(_Step(-record.timestamp if self._backwards else record.timestamp, number, rest, self._select(number, record)))
+            if isinstance(record, Skipped):
+                first, count, row = record.first_offset, record.records, None
+                window.skipped += count
+                window.size_bytes += OBJECT_BYTES + (OBJECT_BYTES * count + record.size_bytes) // SKIPPED_PER_RECORD
+            else:
+                first, count, row = record.offset, 1, self._select(number, record)
+                window.size_bytes += size_in_memory(record)
+            rest = range(span.start, first) if self._backwards else range(record.offset + 1, span.stop)
+            window.steps.append(_Step(-record.timestamp if self._backwards else record.timestamp, number, rest, count, row))
         return windows
 
 
 class _Window:
     def __init__(self) -> None:
         self.steps: list[_Step] = []
-        self.size_bytes = 0
+        self.size_bytes = self.skipped = 0
         self.complete = True

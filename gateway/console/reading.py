@@ -6,10 +6,11 @@ import time
 from collections.abc import Iterator, Mapping
 
 from broker.errors import ErrorCode
-from broker.records.reader import Record
+from broker.records.reader import OpenBatch, Record
 from client.client import Client
-from client.committed import committed_records
+from client.committed import committed_batches
 from client.consumer import Fetcher
+from gateway.console.sieve import Sieve, Skipped, sift
 from gateway.node import Refused
 
 Ranges = Mapping[int, range]
@@ -17,11 +18,13 @@ Ranges = Mapping[int, range]
 
 WAIT_MS = 100
 RESPONSE_BYTES = 1 << 20
+SIFT_RECORDS_MIN = 3
+"""Smaller batches are parsed faster than sifted."""
 BYTES_PER_OFFSET = 512
 """A guess that keeps the fetches for short ranges small. A broker returns at least one batch."""
 
 
-def read_ranges(client: Client, topic: str, ranges: Ranges) -> Iterator[tuple[int, Record]]:
+def read_ranges(client: Client, topic: str, ranges: Ranges, sieve: Sieve | None = None) -> Iterator[tuple[int, Record | Skipped]]:
     """Yields (partition, record). Each partition keeps its order."""
     offsets = {(topic, number): span.start for number, span in ranges.items() if span}
     progress_s = time.monotonic()
@@ -39,15 +42,27 @@ def read_ranges(client: Client, topic: str, ranges: Ranges) -> Iterator[tuple[in
             elif 0 <= found.last_stable_offset <= offset:
                 following = span.stop
             else:
-                following, records = committed_records(found, offset, min(partition_bytes, RESPONSE_BYTES))
-                yield from ((number, record) for record in records if record.offset < span.stop)
+                following = offset
+                for next_offset, batch in committed_batches(found):
+                    if batch is not None and next_offset > following:
+                        yield from ((number, one) for one in _select(OpenBatch(batch), range(following, span.stop), sieve))
+                    following = max(following, next_offset)
+                    if following >= span.stop:
+                        break
             if following > offset:
                 progress_s = time.monotonic()
             if following < span.stop:
                 offsets[place] = following
 
 
+def _select(batch: OpenBatch, span: range, sieve: Sieve | None) -> Iterator[Record | Skipped]:
+    if batch.count < SIFT_RECORDS_MIN:
+        return (record for record in batch if record.offset in span)
+    return sift(batch, span, sieve)
+
+
 def read_one(client: Client, topic: str, partition: int, offset: int) -> Record:
     for _, record in read_ranges(client, topic, {partition: range(offset, offset + 1)}):
-        return record
+        if isinstance(record, Record):
+            return record
     raise Refused("not_found", f"{topic}-{partition} has no record at offset {offset}", "retention or compaction may have deleted it")

@@ -9,7 +9,7 @@ import re
 import shlex
 from collections.abc import Callable
 from decimal import Decimal, InvalidOperation
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import re2
 
@@ -31,6 +31,13 @@ class FilterError(ValueError):
     """The filter cannot be understood. The text says why."""
 
 
+class Clue(NamedTuple):
+    """ASCII in lower case that each match has, in any case: in the content of one of `parts`, or in a header."""
+
+    text: str
+    parts: tuple[Part, ...]
+
+
 class Contents:
     """Keys and values as filters see them. Here they are the stored bytes; the console decodes them."""
 
@@ -44,6 +51,26 @@ class Contents:
 
 def parse_filter(text: str, contents: Contents | None = None) -> Matches:
     """A function that says whether a record fulfils all conditions. Raises FilterError."""
+    conditions = [_condition(part, contents or Contents()) for part in _split(text)]
+    return conditions[0] if len(conditions) == 1 else lambda record: all(condition(record) for condition in conditions)
+
+
+def clues_of(text: str) -> list[Clue]:
+    """Of a valid filter. Words and the conditions with = have one, except those on fields, which JSON can spell in many ways."""
+    clues = []
+    for part in _split(text):
+        found = _CONDITION.fullmatch(part)
+        parts: tuple[Part, ...] = ("key", "value")
+        if found is not None:
+            if found[2] != "=" or found[1].startswith("$"):
+                continue
+            part, parts = found[3], tuple(one for one in parts if one == found[1])
+        if pieces := re.findall("[!-~](?:[ -~]*[!-~])?", part):
+            clues.append(Clue(max(pieces, key=len).lower(), parts))
+    return clues
+
+
+def _split(text: str) -> list[str]:
     if len(text) > CHARACTERS_MAX:
         raise FilterError(f"the filter has {len(text)} characters, but {CHARACTERS_MAX} are allowed")
     words = shlex.shlex(_valid(text), posix=True)
@@ -54,9 +81,7 @@ def parse_filter(text: str, contents: Contents | None = None) -> Matches:
         raise FilterError(f"the filter has no end of a quotation: {error}") from error
     if len(parts) > CONDITIONS_MAX:
         raise FilterError(f"the filter has {len(parts)} conditions, but {CONDITIONS_MAX} are allowed")
-    parts.sort(key=lambda part: part.startswith(("$", "value")))  # decoding a value costs most
-    conditions = [_condition(part, contents or Contents()) for part in parts]
-    return conditions[0] if len(conditions) == 1 else lambda record: all(condition(record) for condition in conditions)
+    return sorted(parts, key=lambda part: part.startswith(("$", "value")))  # decoding a value costs most
 
 
 def _word(word: str, contents: Contents) -> Matches:

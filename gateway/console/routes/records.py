@@ -27,7 +27,7 @@ from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges
 from gateway.console.views import View
 from gateway.console.visit import Int, Long, Name, Reading, Visit, answer
-from gateway.live.filters import Part, parse_filter
+from gateway.live.filters import Part, clues_of, parse_filter
 from gateway.node import Refused
 
 routes = APIRouter()
@@ -95,7 +95,8 @@ def find(visit: Reading, search: Search) -> Response:
         return _row(display, partition, record, PREVIEW_CHARACTERS) if matches(record) else None
 
     end_s = time.monotonic() + (TAIL_S if search.since else SEARCH_S)
-    page = Pager(partial(read_ranges, visit.client, search.topic), select, backwards).page(ranges, search.rows, lambda: time.monotonic() > end_s)
+    read = partial(read_ranges, visit.client, search.topic, sieve=display.sieve(clues_of(search.filter)))
+    page = Pager(read, select, backwards).page(ranges, search.rows, lambda: time.monotonic() > end_s)
     position = {number: span.stop if backwards else span.start for number, span in page.rest.items()}
     progress = {"scanned": page.scanned, "left": sum(map(len, page.rest.values()))}
     return answer({"records": page.rows, "next": position or None, "ends": ends, **progress, "unavailable": unavailable})
@@ -154,12 +155,12 @@ def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
             raise Refused("unavailable", f"the partitions {unavailable} have no leader", "start their nodes, or export single partitions")
         source = {"topic": search.topic, "partition_count": len(client.topic(search.topic).partitions)}
         chunk = bytearray()
-        for count, (partition, record) in enumerate(read_ranges(client, search.topic, ranges), 1):
-            if matches(record):
+        for count, (partition, record) in enumerate(read_ranges(client, search.topic, ranges, display.sieve(clues_of(search.filter))), 1):
+            if isinstance(record, Record) and matches(record):
                 decoded = {f"{part}_decoded": found["value"] for part in PARTS if "value" in (found := display.decode(record, part))}
                 display.check_registry()
                 chunk += exact_json.dumps({**source, **to_json(partition, record), **decoded}).encode() + b"\n"
-            if len(chunk) >= EXPORT_CHUNK_BYTES or count % 10_000 == 0:  # a cancelled download is noticed only here
+            if len(chunk) >= EXPORT_CHUNK_BYTES or count % 1_000 == 0:  # a cancelled download is noticed only here
                 yield bytes(chunk)
                 chunk.clear()
         yield bytes(chunk)
