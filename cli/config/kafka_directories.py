@@ -13,6 +13,7 @@ from client.values.path import read_path
 from wal.filesystem import RealFileSystem, write_durably
 
 _IMAGE_VOLUMES = {"/var/lib/kafka/data": ("/var/lib/kafka",), "/bitnami/kafka/data": ("/bitnami/kafka", "/bitnami")}
+_MOUNTS = Path("/proc/self/mountinfo")
 MARK = "kafka-setup"
 """A file in the data directory of each node that has run with `kafka_setup`."""
 
@@ -44,7 +45,15 @@ def ran_without_setup(settings: Settings, default: Path, log_dirs: str) -> bool:
 
 def _volumes() -> list[Path]:
     """The data directories of Kafka's images that lie on a mounted volume."""
-    return [Path(directory) for directory, parents in _IMAGE_VOLUMES.items() if any(map(os.path.ismount, (directory, *parents)))]
+    return [Path(directory) for directory, parents in _IMAGE_VOLUMES.items() if any(map(_is_mounted, (directory, *parents)))]
+
+
+def _is_mounted(path: str) -> bool:
+    """`ismount` misses a volume on the file system of the container itself."""
+    with suppress(OSError):
+        if any(line.split()[4] == os.fsencode(path) for line in _MOUNTS.read_bytes().splitlines()):
+            return True
+    return os.path.ismount(path)
 
 
 def check_nothing_is_left(chosen: Path, default: Path, cause: str) -> None:

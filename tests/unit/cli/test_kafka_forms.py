@@ -91,6 +91,13 @@ def test_only_a_new_node_takes_the_volume_of_an_image(tmp_path, monkeypatch):
     assert not load({"kafka_setup": True}, {}, None).inputs.data_dir
 
 
+def test_a_volume_may_be_on_the_file_system_of_the_container(tmp_path, monkeypatch):
+    (tmp_path / "mounts").write_text("90 70 254:0 /volumes/kafka /var/lib/kafka/data rw - ext4 /dev/vda rw\n")
+    monkeypatch.setattr("cli.config.kafka_directories._MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr("cli.config.loading.default_data_dir", lambda: tmp_path)
+    assert load({"kafka_setup": True}, {}, None).inputs.data_dir == "/var/lib/kafka/data"
+
+
 def test_a_node_never_leaves_its_volume_for_an_empty_directory(tmp_path, monkeypatch):
     added, own = tmp_path / "added", tmp_path / "own"
     monkeypatch.setattr("cli.config.kafka_directories._IMAGE_VOLUMES", {str(added): (), str(own): ()})
