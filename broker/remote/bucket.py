@@ -114,7 +114,11 @@ class Bucket:
 
 
 def _s3_options(config: RemoteConfig) -> dict[str, str]:
+    """Over TLS the bodies are not signed, because their SHA-256 can take more CPU time than all the rest of an upload."""
     given = {"endpoint": config.endpoint, "region": config.region, "access_key_id": config.access_key, "secret_access_key": config.secret_key}
+    endpoint = config.endpoint or os.environ.get("AWS_ENDPOINT_URL") or os.environ.get("AWS_ENDPOINT", "")
+    if not endpoint.startswith("http://") and "AWS_UNSIGNED_PAYLOAD" not in os.environ:
+        given["unsigned_payload"] = "true"
     return {name: value for name, value in given.items() if value}
 
 

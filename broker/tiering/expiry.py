@@ -28,6 +28,8 @@ def releasable(partition: Partition, segments: Sequence[SegmentSummary], now_ms:
         return uploaded
     if (unfinished := partition.shares.first_unfinished()) is not None:
         uploaded = min(uploaded, unfinished)
+    if config.local_retention_ms < 0 and config.local_retention_bytes < 0:  # a new replica would have to copy all records
+        return uploaded if any(not replica.voter for replica in partition.group.replicas()) else 0
     local = replace(config, retention_ms=config.local_retention_ms, retention_bytes=config.local_retention_bytes)
     found = expired(segments, partition.local_start_offset, uploaded, local, now_ms)
     return found.offset if found else 0

@@ -2,16 +2,18 @@
 
 import json
 import random
+from types import SimpleNamespace
 
 import pytest
 
 from broker.config import RemoteConfig
 from broker.memory import MemoryBudget
+from broker.partition.config import TopicConfig
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
-from broker.remote.bucket import BucketError
+from broker.remote.bucket import BucketError, _s3_options
 from broker.tiering import objects
-from broker.tiering.expiry import orphans
+from broker.tiering.expiry import orphans, releasable
 from broker.tiering.store import Store
 from cli.debug import DumpOptions, dump
 from cli.exits import Exit, StartError
@@ -73,6 +75,22 @@ async def test_only_replaced_objects_are_orphans():
     store._get = lambda span: live[span][span.position :][: span.length]
     names = [*(span.name for span in live), *failed, *running, "t/notes"]
     assert await orphans(store, names, TierState(3, 60, spans=tuple(live)), 25) == failed
+
+
+@pytest.mark.parametrize(
+    ("settings", "voter", "unfinished", "expected"),
+    [({}, True, None, 0), ({}, False, None, 60), ({}, False, 25, 25), ({"local.retention.ms": "3600000"}, False, None, 0)],
+)
+def test_a_new_replica_ends_unlimited_local_retention(settings, voter, unfinished, expected):
+    group = SimpleNamespace(replicas=lambda: [SimpleNamespace(voter=True), SimpleNamespace(voter=voter)])
+    shares = SimpleNamespace(first_unfinished=lambda: unfinished)
+    partition = SimpleNamespace(config=TopicConfig.parse(settings), tier=TierState(1, 60), local_start_offset=0, group=group, shares=shares)
+    assert releasable(partition, [], 0, False) == expected
+
+
+@pytest.mark.parametrize(("endpoint", "unsigned"), [("https://127.0.0.1:1", True), ("http://127.0.0.1:1", False)])
+def test_bodies_are_signed_without_tls(endpoint, unsigned):
+    assert ("unsigned_payload" in _s3_options(RemoteConfig(endpoint=endpoint))) == unsigned
 
 
 def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys, monkeypatch):
