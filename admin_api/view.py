@@ -77,6 +77,8 @@ class RemoteStorage(Protocol):
 
     async def verify(self, topic: str, partition: int, offset: int) -> Json: ...
 
+    async def take_over(self) -> Json: ...
+
 
 class ClusterOperations(Protocol):
     """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""

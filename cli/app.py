@@ -141,6 +141,7 @@ def start(
     kafka_setting: KafkaSettingFlag = None,
     extra: SetFlag = None,
     restore_from: RestoreFlag = None,
+    take_over: Annotated[bool, typer.Option("--take-over", help="With --restore-from: lock the old cluster out of that URL.")] = False,
 ) -> None:
     """Start one node. Without a configuration it is a single-node broker."""
     flags: dict[str, Any] = {
@@ -163,7 +164,11 @@ def start(
         from cli import restore
         from cli.config import node_config
 
-        restore.run(node_config(settings), restore_from)
+        restore.run(node_config(settings), restore_from, take_over)
+    elif take_over:
+        from cli.exits import Exit, StartError
+
+        raise StartError(Exit.USAGE, "--take-over needs --restore-from; for a cluster with data, use kraft-ctl remote take-over")
     from cli.start import run
 
     raise typer.Exit(run(settings))

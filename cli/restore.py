@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shutil
 import sys
 import time
 from dataclasses import replace
@@ -12,9 +13,10 @@ from pathlib import Path
 import msgspec
 
 from broker.backup.archive import Archive, BackupError, Manifest
-from broker.backup.restoring import restore, saved_image
+from broker.backup.restoring import restore, saved_image, take_over
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
+from broker.metadata.records import PrefixClaimed
 from broker.records.reader import newest_timestamp
 from broker.remote.bucket import BucketError, open_bucket
 from cli import file_modes
@@ -30,8 +32,8 @@ from wal.settings import WalSettings
 REPORT_FILE = "restored.txt"
 
 
-def run(config: NodeConfig, url: str) -> None:
-    """Restore, if this node creates the cluster and has not done so yet. Raises StartError."""
+def run(config: NodeConfig, url: str, takes_over: bool = False) -> None:
+    """Restore, if this node creates the cluster and has not done so yet. Writes to the bucket only if it `takes_over`. Raises StartError."""
     directory, creator = config.data_dir, min((seed.node_id for seed in config.seeds), default=config.node_id)
     report, heading = directory / REPORT_FILE, f"Restored from {url}\n"
     if creator < 0:
@@ -45,8 +47,9 @@ def run(config: NodeConfig, url: str) -> None:
         if report.exists() and report.read_text().startswith(heading):
             return
         raise StartError(Exit.DATA_DIRECTORY, f"--restore-from needs an empty data directory, but {directory} has data; choose another or empty it")
-    if config.remote.url.rstrip("/") == url.rstrip("/"):
-        raise StartError(Exit.USAGE, "remote.url is the backup that is restored; give the new cluster another prefix, or none for a rehearsal")
+    if config.remote.url.rstrip("/") == url.rstrip("/") and not takes_over:
+        advice = "add --take-over if this cluster replaces the old one; for a rehearsal, give it another remote.url or none"
+        raise StartError(Exit.USAGE, f"remote.url is the backup that is restored; {advice}")
     check_not_kafkas(directory)
     file_modes.restrict_new_files()
     prepare_directory(config)
@@ -57,26 +60,32 @@ def run(config: NodeConfig, url: str) -> None:
         manifest = archive.newest()
         if manifest is None:
             raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
-        print(f"Restoring backup {manifest.number}", file=sys.stderr)
+        if (size_bytes := manifest.size_bytes()) > (free_bytes := shutil.disk_usage(directory).free):
+            raise BackupError(f"the backup has {size_bytes:,} bytes, but {directory} has room for {free_bytes:,}; give this node a larger disk")
+        cluster_id, claim = secrets.token_hex(16), None
+        if takes_over:
+            claim = take_over(archive, manifest.origin, cluster_id, secrets.token_hex(8), f"the restore on node {config.node_id}")
+            manifest = archive.newest() or manifest  # the old cluster may have run until now
+        print(f"Restoring backup {manifest.number}: {manifest.size_bytes():,} bytes", file=sys.stderr)
         if config.kafka_setup:
             mark(directory)
-        prefixes = _fill(config, archive, manifest)
-        report.write_text(heading + describe(manifest, prefixes))
+        prefixes = _fill(config, archive, manifest, cluster_id, claim)
+        report.write_text(heading + describe(manifest, prefixes, takes_over))
     except (BackupError, BucketError, WalError, OSError) as error:
         advice = f"; empty {directory} before the next attempt" if has_data(directory) else ""
         raise StartError(Exit.UNEXPECTED, f"the restore has failed: {error}{advice}") from error
     print(report.read_text(), end="", file=sys.stderr)
 
 
-def _fill(config: NodeConfig, archive: Archive, manifest: Manifest) -> set[str]:
+def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: str, claim: PrefixClaimed | None) -> set[str]:
     """The identity is saved last: without it, no node starts with these logs."""
-    files, directory, cluster_id = RealFileSystem(), str(config.data_dir), secrets.token_hex(16)
+    files, directory = RealFileSystem(), str(config.data_dir)
     settings = WalSettings(segment_bytes=config.storage.segment_size_bytes)
     store = WalStore.open(files, directory, settings, newest_timestamp, lambda: time.time_ns() // 1_000_000)
     try:
         mark_for_ranges(files, directory)
         store.access.ranges = True
-        prefixes = restore(archive, manifest, store, config, cluster_id)
+        prefixes = restore(archive, manifest, store, config, cluster_id, claim)
     finally:
         store.close()
     identity = as_member(new_identity(config.node_id, secrets.token_hex(16)))
@@ -84,12 +93,15 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest) -> set[str]:
     return prefixes
 
 
-def describe(manifest: Manifest, prefixes: set[str]) -> str:
+def describe(manifest: Manifest, prefixes: set[str], taken_over: bool) -> str:
     image = saved_image(manifest)
     lost = [f"{topic.name}-{one.partition}" for topic in image.topics.values() for one in topic.partitions if one.group_id in image.lost]
     moment = f"{datetime.fromtimestamp(manifest.time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    lines = [f"Saved at {moment}, with these faults:" if lost or manifest.doubtful else f"Complete up to {moment}. No transaction is torn."]
+    lines = [f"Saved at {moment}, with these faults:" if lost else f"Complete up to {moment}. No transaction is torn."]
     lines += [f"{name} is empty, because it was lost before the backup." for name in lost]
-    lines += [f"Transactions of {name!r} that ended during the backup may be torn." for name in manifest.doubtful]
     lines += [f"Tiered records stay in {url}, so keep it. Their objects exist; kraft-ctl remote verify reads them." for url in sorted(prefixes)]
+    if taken_over:
+        lines.append("The old cluster can no longer change the bucket.")
+    elif prefixes:
+        lines.append("The old cluster still owns its prefix, and deletes tiered records there if it runs. --take-over prevents that.")
     return "\n".join(lines) + "\n"

@@ -257,8 +257,11 @@ class GroupLog(Protocol):
         """Release records below `offset`. `start_offset` rises to it. `first_index` rises to the last segment with a state that begins at or before
         it, at once or when such a segment is written; the next checkpoint lets the segments before it be deleted."""
 
-    def start_state_job(self) -> StartStateJob:
-        """Read the state with which the log begins: all that a follower needs before the entries from `first_index` on."""
+    def start_state_job(self, offset: int = 0) -> StartStateJob:
+        """Read the state with which the log begins: all that a follower needs before the entries from `first_index` on.
+
+        With a higher `offset` than `start_offset`: the state with which the log would begin after `release(offset)`.
+        """
 
     def install_snapshot(self, index: int, term: int, next_offset: int, configuration: bytes) -> None:
         """Replace the whole log by a snapshot: the next entry is `index` + 1 (staged as snapshot_installed). Index 0 empties the log, so that the

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TypeVar
 
 import msgspec
 from crc32c import crc32c
 
-from broker.remote.bucket import Bucket, BucketError
+from broker.remote.bucket import Bucket, BucketError, MissingObject
 from wal.api import StartState
 from wal.entry import Entry, range_entry
 
 MAGIC = b"CHRNBKP1"
-MANIFESTS, DATA = "backup/manifests/", "backup/data/"
+MANIFESTS, DATA, PROGRESS = "backup/manifests/", "backup/data/", "backup/progress/"
 _NUMBER_DIGITS = 12
+_T = TypeVar("_T")
 
 
 class BackupError(Exception):
@@ -33,35 +35,75 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
     level: int = 0
 
 
+class Start(msgspec.Struct, frozen=True, array_like=True):
+    """`epochs`: (leader epoch, first offset) of the tiered records before `state`."""
+
+    state: StartState
+    epochs: tuple[tuple[int, int], ...] = ()
+
+
 class Chain(msgspec.Struct, frozen=True, array_like=True):
-    """One partition up to entry `index`. Without `start`, its pieces begin with entry 1."""
+    """One partition up to entry `index`, which has `term`. Without `start`, its pieces begin with entry 1.
+
+    `read_ms`: when it last reached a cut, or else when it was begun. `reader_term`: the leader that has stopped short of its cut, else 0.
+    """
 
     index: int = 0
+    term: int = 0
     start: Piece | None = None
     pieces: tuple[Piece, ...] = ()
+    log_start_offset: int = 0
+    read_ms: int = 0
+    reader_term: int = 0
+
+    @property
+    def end_offset(self) -> int:
+        return self.pieces[-1].end_offset if self.pieces else self.start.end_offset if self.start else 0
+
+    def all_pieces(self) -> tuple[Piece, ...]:
+        return (self.start, *self.pieces) if self.start else self.pieces
 
     def object_names(self) -> set[str]:
-        return {piece.name for piece in (self.start, *self.pieces) if piece is not None}
+        return {piece.name for piece in self.all_pieces()}
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """A whole backup. `term`: the highest of any partition. `doubtful`: transactional ids whose transaction may be torn."""
+    """A whole backup. `origin`: the cluster's first id. `term`: the highest of any partition.
+
+    `committed`: the producers whose open transactions were committed.
+    """
 
     number: int
-    cluster_id: str
+    origin: str
+    history: str
     time_ms: int
     term: int
     metadata: bytes
     chains: dict[bytes, Chain]
-    doubtful: tuple[str, ...] = ()
+    committed: tuple[int, ...] = ()
 
     def object_names(self) -> set[str]:
         return {name for chain in self.chains.values() for name in chain.object_names()}
 
+    def size_bytes(self) -> int:
+        return sum(piece.size_bytes for chain in self.chains.values() for piece in chain.all_pieces())
 
-def data_name(number: int) -> str:
-    """A new name for an object of backup `number`."""
-    return f"{DATA}{number:0{_NUMBER_DIGITS}}-{secrets.token_hex(12)}"
+
+class Progress(msgspec.Struct, frozen=True):
+    """The chains that were extended for backup `number`, which is not published yet."""
+
+    number: int
+    history: str
+    chains: dict[bytes, Chain]
+
+
+def data_name(number: int, unique: bytes) -> str:
+    return f"{DATA}{number:0{_NUMBER_DIGITS}}-{unique[:12].hex()}"
+
+
+def _seal(value: Manifest | Progress) -> bytes:
+    data = MAGIC + msgspec.msgpack.encode(value)
+    return data + crc32c(data).to_bytes(4, "little")
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:
@@ -76,37 +118,52 @@ class Archive:
         found = ((one.name.removeprefix(prefix)[:_NUMBER_DIGITS], one.name) for one in self.bucket.list(prefix))
         return sorted((int(digits), name) for digits, name in found if digits.isdecimal())
 
+    def _unseal(self, name: str, kind: type[_T]) -> _T:
+        data = self.bucket.get(name)
+        if data.startswith(MAGIC) and data[-4:] == crc32c(data[:-4]).to_bytes(4, "little"):
+            with suppress(msgspec.MsgspecError):
+                return msgspec.msgpack.decode(data[len(MAGIC) : -4], type=kind)
+        raise BackupError(f"{name} is damaged or from another version; move it away to use the backup before it")
+
     def newest(self) -> Manifest | None:
         """A damaged manifest is an error: an older one never takes its place unnoticed."""
         manifests = self._numbered(MANIFESTS)
-        if not manifests:
-            return None
-        name = manifests[-1][1]
-        data = self.bucket.get(name)
-        if not data.startswith(MAGIC) or data[-4:] != crc32c(data[:-4]).to_bytes(4, "little"):
-            raise BackupError(f"{name} is damaged or from a newer version; move it away to use the backup before it")
-        return msgspec.msgpack.decode(data[len(MAGIC) : -4], type=Manifest)
+        return self._unseal(manifests[-1][1], Manifest) if manifests else None
 
     def publish(self, manifest: Manifest) -> None:
-        """Raises unless `manifest` has become the newest one. Its name may be free only because `collect` has deleted it."""
-        data = MAGIC + msgspec.msgpack.encode(manifest)
-        created = self.bucket.create(f"{MANIFESTS}{manifest.number:0{_NUMBER_DIGITS}}", data + crc32c(data).to_bytes(4, "little"))
-        if not created or self._numbered(MANIFESTS)[-1][0] != manifest.number:
+        """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
+        created = self.bucket.create(f"{MANIFESTS}{manifest.number:0{_NUMBER_DIGITS}}", _seal(manifest))
+        if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
             raise BackupError("another node has made a newer backup")
 
-    def collect(self, oldest: Manifest) -> set[str]:
-        """Delete orphans and the backups before `oldest`. Returns the names of the data objects that were found.
+    def progress(self) -> Progress | None:
+        """Progress that cannot be read only costs its uploads."""
+        notes = self._numbered(PROGRESS)
+        with suppress(BackupError, MissingObject):
+            return self._unseal(notes[-1][1], Progress) if notes else None
+        return None
+
+    def note_progress(self, progress: Progress, time_ms: int) -> None:
+        name = f"{PROGRESS}{progress.number:0{_NUMBER_DIGITS}}-{time_ms:015}"
+        self.bucket.create(name, _seal(progress))
+        self.bucket.delete(other for _, other in self._numbered(PROGRESS) if other < name)
+
+    def drop_progress(self, up_to: int) -> None:
+        self.bucket.delete(name for number, name in self._numbered(PROGRESS) if number <= up_to)
+
+    def garbage(self, oldest: Manifest) -> tuple[list[str], set[str]]:
+        """Return the backups before `oldest` and the orphans, in the order of their deletion, and the names of all data objects.
 
         Later backups name only objects of `oldest` and those with higher numbers.
         """
         used, found = oldest.object_names(), self._numbered(DATA)
         names = {name for _, name in found}
-        if used <= names:  # otherwise an older backup may be the only whole one
-            self.bucket.delete(name for number, name in self._numbered(MANIFESTS) if number < oldest.number)
-            self.bucket.delete(name for number, name in found if number <= oldest.number and name not in used)
-        return names
+        if not used <= names:
+            return [], names  # an older backup may be the only whole one
+        manifests = [name for number, name in self._numbered(MANIFESTS) if number < oldest.number]
+        return manifests + [name for number, name in found if number <= oldest.number and name not in used], names
 
-    def _read(self, piece: Piece) -> bytes:
+    def read(self, piece: Piece) -> bytes:
         try:
             data = self.bucket.get(piece.name, piece.position, piece.position + piece.size_bytes)
         except BucketError as error:
@@ -115,25 +172,23 @@ class Archive:
             raise BackupError(f"{piece.name} is damaged after position {piece.position}")
         return data
 
-    def start(self, piece: Piece) -> StartState:
-        return msgspec.msgpack.decode(self._read(piece), type=StartState)
 
-    def entries(self, chain: Chain) -> Iterator[list[Entry]]:
-        """All entries after the chain's start, piece by piece. Raises BackupError at a gap."""
-        last, offset = (chain.start.index, chain.start.end_offset) if chain.start else (0, 0)
-        for piece in chain.pieces:
-            entries = []
-            rows = msgspec.msgpack.decode(self._read(piece), type=list[tuple[int, int, int, int, int, bytes]])
-            for term, index, kind, base_offset, count, payload in rows:
-                if index <= last:
-                    continue
-                entry = Entry(term, index, kind, (payload,), len(payload), crc32c(payload), base_offset, count)
-                if index - entry.merged <= last:
-                    entry = range_entry(term, last + 1, index, offset, base_offset + count)
-                if (index - entry.merged, entry.base_offset) != (last + 1, offset):
-                    raise BackupError(f"{piece.name} does not continue the log at offset {offset}")
-                entries.append(entry)
-                last, offset = index, base_offset + count
-            yield entries
-        if last < chain.index:
-            raise BackupError(f"the entries from offset {offset} on are missing")
+def read_entries(chain: Chain, read: Callable[[Piece], bytes]) -> Iterator[list[Entry]]:
+    """All entries after the chain's start, piece by piece. Raises BackupError at a gap."""
+    last, offset = (chain.start.index, chain.start.end_offset) if chain.start else (0, 0)
+    for piece in chain.pieces:
+        entries = []
+        rows = msgspec.msgpack.decode(read(piece), type=list[tuple[int, int, int, int, int, bytes]])
+        for term, index, kind, base_offset, count, payload in rows:
+            if index <= last:
+                continue
+            entry = Entry(term, index, kind, (payload,), len(payload), crc32c(payload), base_offset, count)
+            if index - entry.merged <= last:
+                entry = range_entry(term, last + 1, index, offset, base_offset + count)
+            if (index - entry.merged, entry.base_offset) != (last + 1, offset):
+                raise BackupError(f"{piece.name} does not continue the log at offset {offset}")
+            entries.append(entry)
+            last, offset = index, base_offset + count
+        yield entries
+    if last < chain.index:
+        raise BackupError(f"the entries from offset {offset} on are missing")

@@ -1,4 +1,4 @@
-"""Fills the empty log store of a new cluster's first node from a backup. Blocks, and never writes to the bucket.
+"""Fills the empty log store of a new cluster's first node from a backup. Blocks. Only `take_over` writes to the bucket.
 
 The node is the only voter of each partition; the other nodes receive their replicas when they join. As in a forced recovery, terms and producer
 ids continue far above those that clients have seen.
@@ -7,7 +7,7 @@ ids continue far above those that clients have seen.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import cast
@@ -15,20 +15,22 @@ from typing import cast
 import msgspec
 from crc32c import crc32c
 
-from broker.backup.archive import Archive, BackupError, Chain, Manifest
+from broker.backup.archive import Archive, BackupError, Chain, Manifest, Start, read_entries
+from broker.backup.downloads import Downloads
 from broker.config import NodeConfig, RemoteConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.records import Record, decode_records, encode_records
+from broker.metadata.records import PrefixClaimed, Record, decode_records, encode_records
 from broker.partition.copy_state import PROMOTED
 from broker.partition.observer import join_state
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
 from broker.records.control import Marker, marker_batch
 from broker.remote.bucket import BucketError
+from broker.remote.owner import Owner, read_owner, write_owner
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from broker.settings.live import static_settings
 from broker.tiering.store import CACHE_BYTES, Store
@@ -45,35 +47,48 @@ def saved_image(manifest: Manifest) -> MetadataImage:
     return builder.image(0)
 
 
-def restore(archive: Archive, manifest: Manifest, store: WalStore, config: NodeConfig, cluster_id: str) -> set[str]:
-    """Returns the URLs at which tiered records stay. Everything is fsynced by then. Raises BackupError."""
-    prefixes: set[str] = set()
+def restore(
+    archive: Archive, manifest: Manifest, store: WalStore, config: NodeConfig, cluster_id: str, claim: PrefixClaimed | None = None
+) -> set[str]:
+    """Returns the URLs at which tiered records stay. Everything is fsynced by then. `claim`: see `take_over`. Raises BackupError."""
+    tiered: list[Partition] = []
     image, voters, term = saved_image(manifest), encode(simple([config.node_id])), manifest.term + TERMS_AHEAD
     meta = store.create_group(META_GROUP, META_TOPIC, voters)
     _write(store)  # from now on, no node takes the directory for an empty one
     defaults = static_settings(config)
+    chains = {one.group_id: manifest.chains.get(one.group_id, Chain()) for topic in image.topics.values() for one in topic.partitions}
+    downloads = Downloads(archive, (piece for chain in chains.values() for piece in chain.all_pieces()))
     for topic in image.topics.values():
         settings = TopicConfig.parse(topic.configs, defaults, config.storage.segment_size_bytes)
         settings = replace(settings, mirror=topic.origin.mirror) if topic.origin else settings
         for partition in topic.partitions:
-            log = store.create_group(partition.group_id, topic.name, voters)
+            log, chain = store.create_group(partition.group_id, topic.name, voters), chains[partition.group_id]
             log.save_hard_state(term, 0)
-            chain = Chain() if partition.group_id in image.lost else manifest.chains[partition.group_id]
             try:
-                if topic.name == GROUPS_TOPIC and chain.start is not None:
-                    _begin(log, _groups_state(archive.start(chain.start)))
+                start = msgspec.msgpack.decode(downloads.take(chain.start), type=Start) if chain.start else None
+                if topic.name == GROUPS_TOPIC and start is not None:
+                    _begin(log, _groups_state(start.state, manifest.committed))
                 elif chain.index:
-                    replica = _replay(archive, chain, store, log, settings, manifest.time_ms)
+                    replica = _replay(start, read_entries(chain, downloads.take), store, log, settings, manifest)
                     if replica.tier.spans:
-                        prefixes |= asyncio.run(_check_tiered(replica, config.remote))
-            except (BackupError, BucketError) as error:
+                        tiered.append(replica)
+            except BackupError as error:
                 raise BackupError(f"{topic.name}-{partition.partition}: {error}") from error
+    prefixes = asyncio.run(_check_tiered(tiered, config.remote)) if tiered else set()
     meta.save_hard_state(1, 0)
     others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
-    records = list(_new_metadata(image, cluster_id, config.node_id, others))
+    records = [*_new_metadata(image, cluster_id, config.node_id, others), *([claim] if claim else [])]
     meta.append([_next_entry(meta, encode_records(records), len(records))])
     _write(store)
     return prefixes
+
+
+def take_over(archive: Archive, origin: str, cluster_id: str, token: str, address: str) -> PrefixClaimed:
+    """Make the new cluster the owner of the backup's prefix, so that the old one changes nothing there any more. Raises BucketError."""
+    owner = read_owner(archive.bucket)
+    while owner is None or owner.token != token:
+        owner = write_owner(archive.bucket, Owner(owner.number + 1 if owner else 1, token, cluster_id, origin, address))
+    return PrefixClaimed(archive.bucket.url, origin, token, (token,))
 
 
 def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Sequence[int]) -> Iterator[Record]:
@@ -100,12 +115,12 @@ def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Seque
     )
 
 
-def _groups_state(saved: StartState) -> StartState:
-    """The state of a partition that has these groups and no records. Offsets of open transactions are aborted."""
+def _groups_state(saved: StartState, committed: Collection[int]) -> StartState:
+    """The state of a partition that has these groups and no records. Offsets of open transactions are aborted, unless `committed`."""
     groups = GroupsState()
     groups.restore(saved.data)
     for producer_id in {producer_id for entry in groups.entries.values() for producer_id in entry.pending}:
-        groups.replay_marker(producer_id, False)
+        groups.replay_marker(producer_id, producer_id in committed)
     own = StateEncoder().encode(empty_state()._replace(high_watermark=saved.next_offset, log_start_offset=saved.next_offset))
     return saved._replace(data=join_state(own, groups.capture()))
 
@@ -118,12 +133,15 @@ def _begin(log: GroupLog, start: StartState) -> AppliedState:
     return state
 
 
-def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, settings: TopicConfig, time_ms: int) -> Partition:
-    """Apply the chain as a follower would, which needs only the group's log and no timers. Then abort the open transactions."""
+def _replay(
+    start: Start | None, pieces: Iterable[list[Entry]], store: WalStore, log: GroupLog, settings: TopicConfig, manifest: Manifest
+) -> Partition:
+    """Apply the chain as a follower would, which needs only the group's log and no timers. Then end the open transactions."""
+    time_ms = manifest.time_ms
     clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
     partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
     partition.configure(settings)
-    partition.restore(_begin(log, archive.start(chain.start)) if chain.start else None)
+    partition.restore(_begin(log, start.state) if start else None)
     partition.attach(cast(Group, SimpleNamespace(log=log)))
     log.capture_state = partition.capture
 
@@ -131,29 +149,37 @@ def _replay(archive: Archive, chain: Chain, store: WalStore, log: GroupLog, sett
         log.append(entries)
         log.advance_commit(log.last_index)
         partition.apply(entries)
-        _write(store)
+        if store.memory_bytes > store.memory_limit_bytes // 4:  # many small partitions share an fsync
+            _write(store)
 
-    for entries in archive.entries(chain):
+    for entries in pieces:
         apply(
             [Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one for one in entries]
         )
-    if chain.start is not None and partition.local_start_offset < (offset := chain.start.end_offset):  # retention ran after the cut
-        tier = msgspec.structs.replace(partition.tier, version=partition.tier.version + 1, local_start_offset=offset)
+    if start is not None and partition.local_start_offset < (offset := start.state.next_offset):  # tiered, or deleted after the cut
+        tier = msgspec.structs.replace(partition.tier, version=partition.tier.version + 1, local_start_offset=offset, epochs=start.epochs)
         apply([_next_entry(log, encode_command(tier if tier.end_offset >= offset else LogStart(offset)), 0)])
     if settings.mirror and partition.copy_state.phase != PROMOTED:
         return partition  # the source ends its own transactions
     term = log.hard_state.term
     for producer_id in list(partition.producers.transactions.open):
-        batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, False), time_ms)
+        batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, producer_id in manifest.committed), time_ms)
         batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
         apply([_next_entry(log, bytes(batch), 1)])
     return partition
 
 
-async def _check_tiered(partition: Partition, config: RemoteConfig) -> set[str]:
-    """Read the index at the end of each tiered object, and return their URLs. Raises BucketError."""
-    blocks = Store(config, MemoryBudget(CACHE_BYTES)).blocks(partition.tier.spans, lambda span: span.end_offset > partition.log_start_offset)
-    return {span.url async for span in blocks}
+async def _check_tiered(partitions: Sequence[Partition], config: RemoteConfig) -> set[str]:
+    """Read the index at the end of each tiered object, and return their URLs."""
+    store = Store(config, MemoryBudget(CACHE_BYTES))
+
+    async def check(partition: Partition) -> set[str]:
+        try:
+            return {span.url async for span in store.blocks(partition.tier.spans, lambda span: span.end_offset > partition.log_start_offset)}
+        except BucketError as error:
+            raise BackupError(f"{partition.topic}-{partition.index}: {error}") from error
+
+    return set().union(*await asyncio.gather(*map(check, partitions)))
 
 
 def _next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:

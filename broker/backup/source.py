@@ -4,117 +4,170 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Literal, cast
+from typing import Literal
 
 import msgspec
+from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Chain
-from broker.backup.saving import Cut, Saver
+from broker.backup.saving import Cut, Overtaken, Saver
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
-from broker.coordinator.runtime.shard import Shard
-from broker.coordinator.transactions.machine import TransactionMachine
+from broker.coordinator.transactions.service import TransactionService
 from broker.partition.partition import Partition
-from broker.remote.bucket import Bucket, BucketError
-from broker.remote.threads import on_thread
-from wal.api import ReadJob, StartState
+from broker.remote.bucket import BucketError
+from broker.tiering.store import Store
+from raft.api import Clock
 from wal.entry import GroupId
 from wal.errors import WalError
 
-Step = Literal["transactions", "groups", "records", "schemas", "save"]
-Standing = tuple[int, int, int, int]
-"""State, producer id, epoch and start time of a transaction."""
-_STEPS: dict[str, Step] = {TRANSACTIONS_TOPIC: "transactions", GROUPS_TOPIC: "groups", "_schemas": "schemas"}
+Step = Literal["pause", "groups", "records", "schemas", "resume", "save", "end"]
+Standing = tuple[int, int, tuple[int, ...]]
+"""Of a transaction coordinator: its term, its count of commits, and the producers whose commits lack markers."""
+_STEPS: dict[str, Step] = {TRANSACTIONS_TOPIC: "pause", GROUPS_TOPIC: "groups", "_schemas": "schemas"}
 CUTS_PER_TURN = 250
+PAUSE_MS = 2_000
+"""Commits wait for a cut at most this long."""
+MARKERS_MS = 200
+HOLD_MS = 60_000
 
 
 def step_of(topic: str) -> Step:
     return _STEPS.get(topic, "records")
 
 
+def place_of(store: Store) -> int:
+    return crc32c(store.url.encode())
+
+
 class Request(msgspec.Struct, frozen=True):
-    """`place`: checksum of the sender's remote.url."""
+    """`place`: checksum of the sender's remote.url. `hold`: see `Source.holds`. The other fields are those of `Saver`."""
 
     attempt: bytes
     place: int
     step: Step
+    hold: bool = False
     number: int = 0
+    time_ms: int = 0
+    complete_ms: int = 0
     chains: dict[bytes, Chain] = {}
 
 
 class Response(msgspec.Struct):
-    """`ends`: term and last index of each partition."""
+    """`ends`: term and last index of each partition. `chains`: the progress. `done`: those that have reached their cuts.
+
+    `overtaken`: those that need a later cut.
+    """
 
     ends: dict[bytes, tuple[int, int]] = {}
-    transactions: dict[str, Standing] = {}
+    standings: dict[bytes, Standing] = {}
     chains: dict[bytes, Chain] = {}
+    done: list[bytes] = []
+    overtaken: dict[bytes, str] = {}
+    uploaded: str = ""
     error: str = ""
 
 
-async def _read(partition: Partition, job: ReadJob) -> None:
-    done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-    partition.group.read(job, done.set_result)
-    if error := await asyncio.shield(done):
-        raise error
-
-
-def _cut(partition: Partition) -> Cut:
-    log, read = partition.group.log, partial(_read, partition)
-    if partition.observer is not None:
-        index = partition.capture().index
-        return Cut(log, index, read, {}, StartState(index, partition.leader_epoch, partition.high_watermark, b"", partition.observer.capture()))
-    segments = {segment.number: segment.end_offset for segment in log.segments()} if partition.config.compacted else {}
-    return Cut(log, log.committed_index, read, segments, tiered_offset=partition.tier.end_offset)
-
-
 class Source:
-    def __init__(self, partitions: Mapping[GroupId, Partition], bucket: Callable[[], Bucket], place: int) -> None:
-        self._partitions = partitions
-        self._bucket = bucket
-        self._place = place
+    def __init__(
+        self, partitions: Mapping[GroupId, Partition], transactions: TransactionService, store: Store, clock: Clock, new_id: Callable[[], bytes]
+    ) -> None:
+        self._partitions, self._transactions, self._store, self._clock, self._new_id = partitions, transactions, store, clock, new_id
         self._attempt = b""
         self._cuts: dict[bytes, Cut] = {}
+        self._hold = False
+        self._saving = self._asked_ms = 0
+        self.written_bytes = 0
+
+    def holds(self) -> bool:
+        """Whether compaction and the release of tiered records must wait, because they have overtaken a backup that is still running."""
+        return self._hold and (self._saving > 0 or self._clock.now_ms() < self._asked_ms + HOLD_MS)
 
     async def answer(self, _sender: int, payload: bytes) -> bytes:
         request = msgspec.msgpack.decode(payload, type=Request)
-        if request.attempt != self._attempt:
+        if request.attempt != self._attempt or request.step == "end":
             self._attempt, self._cuts = request.attempt, {}
+        self._hold, response = request.hold, Response()
         try:
-            if request.place != self._place:
+            if request.place != place_of(self._store):
                 raise BackupError("its remote.url differs from that of the other nodes")
-            response = await (self._save(request, self._cuts) if request.step == "save" else self._note(request.step, self._cuts))
+            if request.step == "save":
+                response = await self._save(request, self._cuts)
+            elif request.step == "pause":
+                response = await self._pause()
+            elif request.step in ("resume", "end"):
+                response = self._standings()
+                self._transactions.gate.open()
+            else:
+                response = await self._note(request.step, self._cuts)
         except (BackupError, BucketError, OSError, WalError) as error:
             response = Response(error=str(error) or repr(error))
+        self._asked_ms = self._clock.now_ms()
         return msgspec.msgpack.encode(response)
+
+    async def _pause(self) -> Response:
+        """Commits that are under way get a moment to end."""
+        gate, deadline_ms = self._transactions.gate, self._clock.now_ms() + MARKERS_MS
+        gate.close(PAUSE_MS)
+        while gate.running > 0 or any(one[2] for one in self._transactions.commit_standings().values()):
+            if self._clock.now_ms() >= deadline_ms:
+                break
+            await asyncio.sleep(0.002)
+        return self._standings()
+
+    def _standings(self) -> Response:
+        response, standings = Response(), self._transactions.commit_standings()
+        for group, partition in self._partitions.items() if standings else ():
+            if partition.topic == TRANSACTIONS_TOPIC and partition.index in standings and partition.leadership()[1]:
+                response.standings[group] = standings[partition.index]
+                response.ends[group] = (partition.leader_epoch, 0)
+        return response
 
     async def _note(self, step: Step, cuts: dict[bytes, Cut]) -> Response:
         response = Response()
         for group, partition in list(self._partitions.items()):
             if step_of(partition.topic) != step or not partition.leadership()[1]:
                 continue
-            if step == "transactions":
-                machine = cast(TransactionMachine, cast(Shard, partition.observer).machine)
-                for name, one in machine.transactions.items():
-                    response.transactions[name] = (one.state, one.producer_id, one.epoch, one.started_ms)
-                response.ends[group] = (partition.leader_epoch, 0)
-            else:
-                cuts[group] = _cut(partition)
-                response.ends[group] = (partition.leader_epoch, cuts[group].last_index)
+            cut = cuts[group] = Cut.of(partition)
+            response.ends[group] = (cut.term, cut.index)
             if len(response.ends) % CUTS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return response
 
     async def _save(self, request: Request, cuts: dict[bytes, Cut]) -> Response:
-        saver, response = Saver(await on_thread(self._bucket), request.number), Response()
-        for group, chain in request.chains.items():
-            if group not in cuts or cuts is not self._cuts:
-                raise BackupError("it has restarted, or another backup has begun")
-            cut = cuts.pop(group)
-            saved = response.chains[group] = await saver.extend(chain, cut)
-            partition = self._partitions.get(GroupId(group))
-            if partition is None or partition.group.log is not cut.log:
-                raise BackupError(f"{cut.log.topic}-{cut.log.partition} was moved or deleted during the backup")
-            if cut.state is None and saved.start is not None and saved.start.end_offset > max(partition.log_start_offset, cut.tiered_offset):
-                raise BackupError(f"records of {partition.topic}-{partition.index} have left the disk during the backup")
-        await saver.flush()
+        """A partition that fails does not cost the progress of the others."""
+        saver, response = Saver(self._store, self._new_id, request.number, request.time_ms, request.complete_ms), Response()
+        self._saving += 1
+        try:
+            for group, chain in request.chains.items():
+                if group not in cuts or cuts is not self._cuts:
+                    raise BackupError("it has restarted, or another backup has begun")
+                if saver.full:
+                    break
+                try:
+                    await self._extend(saver, chain, cuts[group], response)
+                except Overtaken as error:
+                    response.overtaken[group] = str(error)
+                except BackupError as error:
+                    response.error = response.error or str(error)
+            await saver.flush()
+        finally:
+            self._saving -= 1
+        self.written_bytes += saver.size_bytes
+        response.uploaded = saver.last_name
         return response
+
+    async def _extend(self, saver: Saver, chain: Chain, cut: Cut, response: Response) -> None:
+        group = cut.partition.group_id
+        try:
+            self._check_present(cut)
+            chain = await saver.extend(chain, cut)
+        finally:
+            self._check_present(cut)
+        response.chains[group] = chain
+        if not chain.reader_term:
+            cut.check(chain)
+            response.done.append(group)
+
+    def _check_present(self, cut: Cut) -> None:
+        if self._partitions.get(cut.partition.group_id) is not cut.partition:
+            raise Overtaken(f"{cut.name} was moved or deleted during the backup")

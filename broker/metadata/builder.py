@@ -356,6 +356,9 @@ class ImageBuilder:
             del tokens[token_id]
         tokens.update((token.token_id, token) for token in record.stored)
 
+    def _prefix_claimed(self, record: r.PrefixClaimed) -> None:
+        self._writable("prefixes")[record.url] = record
+
     def _operation_applied(self, record: r.OperationApplied) -> None:
         answers = self._writable("answers")
         answers[record.request_id] = record.result
@@ -401,6 +404,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.MirrorChanged: ImageBuilder._mirror_changed,
     r.OriginChanged: ImageBuilder._origin_changed,
     r.TokensChanged: ImageBuilder._tokens_changed,
+    r.PrefixClaimed: ImageBuilder._prefix_claimed,
     r.OperationApplied: ImageBuilder._operation_applied,
 }
 
@@ -462,4 +466,5 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
     yield from map(r.MirrorChanged, image.mirrors, image.mirrors.values())
     for token in image.tokens.values():
         yield r.TokensChanged((token,))
+    yield from image.prefixes.values()
     yield from map(r.OperationApplied, image.answers, image.answers.values())

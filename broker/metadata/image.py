@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from broker.metadata.mirrors import Mirror, TopicOrigin
-from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove
+from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove, PrefixClaimed
 from broker.security.acls import Acls
 from broker.security.credentials import Credential
 from broker.security.delegation import DelegationToken
@@ -141,6 +141,7 @@ class MetadataImage:
     quotas: Quotas = field(default_factory=dict, repr=False)
     tokens: Mapping[str, DelegationToken] = field(default_factory=dict, repr=False)  # by id; some may have expired
     mirrors: Mapping[str, Mirror] = field(default_factory=dict, repr=False)
+    prefixes: Mapping[str, PrefixClaimed] = field(default_factory=dict, repr=False)  # by remote.url
 
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         found = self.topics.get(topic)

@@ -279,6 +279,17 @@ class TokensChanged(RecordBase, frozen=True, omit_defaults=True):
     removed: tuple[str, ...] = ()
 
 
+class PrefixClaimed(RecordBase, frozen=True, omit_defaults=True):
+    """The cluster may have written these `tokens` to the owner records under `url`. `origin`: its first id. `history` changes when it takes the
+    prefix over. `places`: the addresses of its brokers."""
+
+    url: str
+    origin: str
+    history: str
+    tokens: tuple[str, ...]
+    places: dict[int, str] = {}
+
+
 class OperationApplied(RecordBase, frozen=True, omit_defaults=True):
     """Result of an operation, so that a retry after a lost response gets the same result."""
 
@@ -314,6 +325,7 @@ Record = (
     | TokensChanged
     | MirrorChanged
     | OriginChanged
+    | PrefixClaimed
     | OperationApplied
 )
 

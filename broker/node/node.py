@@ -170,7 +170,7 @@ class Node:
         self._movement.loads = Loads(member.replicas.by_id)
         self._spreading = Spreading(base, self.health, self._movement)
         jobs = (runner.run, replacement.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
-        self._tasks = Housekeeping(base.clock, (), base.failure.fail, (*jobs, *self._backup_jobs(member)))
+        self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         base.tasks.spawn(joining.report_level(member))
@@ -185,13 +185,6 @@ class Node:
         progress.stage, progress.reasons = "ready", ()
         base.watchdog.start(asyncio.get_running_loop())
         joining.know_peers(member, base.image())
-
-    def _backup_jobs(self, member: Member) -> tuple[Callable[[int], None], ...]:
-        if not self.base.config.remote.backup_interval_ms:
-            return ()
-        from broker.node.parts.backups import Backups
-
-        return (Backups(self.base, member).run,)
 
     def _gateway_host(self) -> GatewayHost:
         def listener() -> KafkaListener | None:

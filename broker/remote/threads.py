@@ -12,7 +12,7 @@ _T = TypeVar("_T")
 _Arguments = TypeVarTuple("_Arguments")
 
 
-async def on_thread(work: Callable[[*_Arguments], _T], *arguments: *_Arguments) -> _T:
+def start_thread(work: Callable[[*_Arguments], _T], *arguments: *_Arguments) -> Future[_T]:
     """A pool's threads would keep the process from ending while a request hangs."""
     result: Future[_T] = Future()
 
@@ -24,4 +24,8 @@ async def on_thread(work: Callable[[*_Arguments], _T], *arguments: *_Arguments) 
                 result.set_exception(error)
 
     Thread(target=run, name="remote", daemon=True).start()
-    return await asyncio.wrap_future(result)
+    return result
+
+
+async def on_thread(work: Callable[[*_Arguments], _T], *arguments: *_Arguments) -> _T:
+    return await asyncio.wrap_future(start_thread(work, *arguments))

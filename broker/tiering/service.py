@@ -8,15 +8,16 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Protocol
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.metadata.operations.prefixes import origin_of
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
-from broker.remote.owner import claim
 from broker.replicas.retention import Queues
 from broker.tiering.expiry import releasable, uploadable
 from broker.tiering.leader import Interrupted, TierLeader
@@ -42,9 +43,20 @@ TOPIC_SWEEP_MS = 3_600_000
 FIRST_TOPIC_SWEEP_MS = 60_000
 
 
+class BackupNeeds(Protocol):
+    def holds(self) -> bool:
+        """Whether a running backup needs the records that are on the disks."""
+
+    async def start_offset(self, group: bytes) -> int:
+        """The newest backup points to the objects of a partition from this offset on."""
+
+    async def topics(self) -> set[bytes]:
+        """The ids of the topics in the newest backup."""
+
+
 @dataclass(frozen=True, slots=True)
 class TierContext:
-    """`controls`: this node leads `__meta` with a lease. `keep_ms`: how long backups may still point to deleted records."""
+    """`controls`: this node leads `__meta` with a lease. `keep_ms`: how long older backups and rehearsals may point to deleted records."""
 
     node_id: int
     clock: Clock
@@ -60,6 +72,7 @@ class TierContext:
     new_id: Callable[[], bytes]
     check_interval_ms: int
     keep_ms: int
+    backups: BackupNeeds | None = None
 
 
 class TierSettings:
@@ -95,7 +108,6 @@ class Tiering:
         self._busy: set[GroupId] = set()
         self._disk_check_ms = 0
         self._workers = 0
-        self._claimed = False
         self._readers = Readers(context.node_id, store, context.clock, context.links, context.tasks, context.troubles)
         self._image: MetadataImage | None = None
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
@@ -191,6 +203,8 @@ class Tiering:
         unconfirmed = self._readers.unconfirmed(holders & context.alive(), partition.tier.spans[-1])
         if unconfirmed and (not short or self.store.url.startswith("file:")):  # only a directory can be another one on each node
             return
+        if not short and context.backups is not None and context.backups.holds():
+            return
         if (offset := releasable(partition, segments, context.wall_time_ms(), short)) > partition.local_start_offset:
             leader.releasing = True
             context.tasks.spawn(self._release(leader, offset))
@@ -204,7 +218,7 @@ class Tiering:
             leader.releasing = False
 
     def _root(self) -> str:
-        return f"topics/{self.context.image().cluster_id}"
+        return f"topics/{origin_of(self.context.image())}"
 
     def _recovered(self, leader: TierLeader) -> None:
         if self.failures.pop(leader.partition.group_id, ""):
@@ -244,16 +258,11 @@ class Tiering:
             raise failure
         return self._sweep_is_due(leader) or bool(self._waiting_end(leader.partition, leader.partition.segments()))
 
-    async def _claim(self) -> None:
-        if not self._claimed:
-            await self.store.call(partial(claim, cluster_id=self.context.image().cluster_id))
-            self._claimed = True
-
     async def _upload(self, leader: TierLeader) -> None:
         partition = leader.partition
         if not (end := self._waiting_end(partition, partition.segments())):
             return
-        await self._claim()
+        await self.store.check_owner(False)  # before the records are read
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
         await leader.upload(end, self.context.wall_time_ms())
         leader.may_have_orphans = orphans
@@ -283,7 +292,12 @@ class Tiering:
         return bool(self.store.url) and leader.next_sweep is not None and self.context.clock.now_ms() >= leader.next_sweep[0]
 
     async def _sweep(self, leader: TierLeader) -> None:
-        if leader.next_sweep is not None and self._sweep_is_due(leader) and await leader.sweep(leader.next_sweep[1]):
+        if leader.next_sweep is None or not self._sweep_is_due(leader):
+            return
+        offset = leader.next_sweep[1]
+        if self.context.backups is not None:
+            offset = min(offset, await self.context.backups.start_offset(leader.partition.group_id))
+        if await leader.sweep(offset):
             leader.next_sweep = None
 
     def _maybe_sweep_topics(self, now_ms: int) -> None:
@@ -309,6 +323,8 @@ class Tiering:
             folders = await self.store.call(lambda bucket: bucket.folders(root))
             image = context.image()
             known = {topic_id.hex() for topic_id in (*image.topics_by_id, *image.trash)}
+            if context.backups is not None and not known.issuperset(folders):
+                known |= {topic_id.hex() for topic_id in await context.backups.topics()}
             gone = [name for name in folders if name not in known and re.fullmatch("[0-9a-f]{32}", name)] if context.controls() else []
             self._gone_ms = {name: self._gone_ms.get(name, now_ms) for name in gone}
             for name, since_ms in self._gone_ms.items():

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
+from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
 from broker.config import RemoteConfig
@@ -22,6 +23,7 @@ FAILING = Trouble("remote_failing", "run chronik-server config check on each nod
 READS_MAX = 32
 AHEAD_READS_MAX = 24
 """Reading ahead leaves the other requests to readers that wait."""
+DELETES_PER_CHECK = 100
 CACHE_BYTES = 64 << 20
 SPAN_BYTES = 600
 """The memory of a span with its names. Slow partitions have blocks that are smaller than this."""
@@ -50,8 +52,12 @@ class _Cache(Generic[_T]):
         return item
 
 
+async def _read_only(_fresh: bool) -> None:
+    raise BucketError("only a member of the cluster writes to the bucket")
+
+
 class Store:
-    """All failures are BucketErrors."""
+    """All failures are BucketErrors. `check_owner(fresh)` raises one unless this cluster may write to `url`."""
 
     def __init__(self, config: RemoteConfig, memory: MemoryBudget) -> None:
         self.url = config.url.rstrip("/")
@@ -64,6 +70,7 @@ class Store:
         self._loading: dict[Span, asyncio.Task[Any]] = {}
         self._not_copied: set[str] = set()  # earlier URLs whose last object was not found at the present one
         self._reads = asyncio.Semaphore(READS_MAX)
+        self.check_owner: Callable[[bool], Awaitable[None]] = _read_only
 
     async def on_thread(self, work: Callable[[], _T]) -> _T:
         return await on_thread(work)
@@ -80,11 +87,14 @@ class Store:
         return [f"{folder}/{name}" for name in await self.call(lambda bucket: bucket.folders(folder))]
 
     async def delete(self, names: Sequence[str]) -> None:
-        if names:
-            self.requests += len(names) - 1
-            await self.call(lambda bucket: bucket.delete(names))
+        for at in range(0, len(names), DELETES_PER_CHECK):
+            some = names[at : at + DELETES_PER_CHECK]
+            await self.check_owner(True)
+            self.requests += len(some) - 1
+            await self.call(methodcaller("delete", some))
 
     async def put(self, name: str, data: bytes) -> None:
+        await self.check_owner(False)
         await self.call(lambda bucket: bucket.put(name, data))
         self.written_bytes += len(data)
 

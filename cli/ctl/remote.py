@@ -7,7 +7,8 @@ from urllib.parse import urlencode
 
 import typer
 
-from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command
+from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
+from cli.ctl.membership import YesFlag
 from cli.ctl.output import table
 
 app = typer.Typer(help="Show and verify tiered topics.", rich_markup_mode=None, no_args_is_help=True)
@@ -63,3 +64,15 @@ def verify(session: Session, topic: Topic = "") -> Answer:
     errors, count = list(dict.fromkeys(errors)), len(found["partitions"])
     summary = f"Partitions: {count}, bytes checked: {size_bytes:,}, problems: {len(errors)}"
     return Answer({"partitions": count, "size_bytes": size_bytes, "errors": errors}, [*errors, summary], Exit.FAILED if errors else Exit.OK)
+
+
+@command(app, "take-over", ADMIN_CHANGE)
+def take_over(session: Session, yes: YesFlag = False) -> Answer:
+    """Use the bucket again after a return to older disks.
+
+    The cluster that has used it last can no longer write to it, and loses its newer records and backups there.
+    """
+    url = session.admin().get(PATH)["url"] or "remote.url"
+    session.confirm(f"Take over {url}? What another copy of this cluster has written there will be deleted.", yes)
+    found = session.admin().post(f"{PATH}/take-over", {})
+    return Answer(found, [f"This cluster owns {found['url']}. Check its tiered records with: kraft-ctl remote verify"])

@@ -9,13 +9,14 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from uuid import uuid4
 
 import pytest
 
 from broker.config import RemoteConfig
 from broker.remote.bucket import BucketError, MissingObject, open_bucket, problems_of
-from broker.remote.owner import check_rights, claim
+from broker.remote.owner import KEPT, Owner, check_rights, read_owner, write_owner
 
 
 @pytest.fixture(scope="module")
@@ -78,11 +79,13 @@ def test_random_steps_match_a_dictionary(bucket):
 
 
 def test_one_of_four_racing_clusters_gets_the_prefix(bucket):
+    assert read_owner(bucket) is None
     with ThreadPoolExecutor(4) as pool:
-        errors = list(pool.map(lambda name: failure(claim, bucket, name), "abcd"))
-    winner = "abcd"[errors.index("")]
-    assert sum(f"belongs to cluster '{winner}'" in error for error in errors) == 3
-    claim(bucket, winner)
+        for number in range(1, 6):
+            (winner,) = set(pool.map(partial(write_owner, bucket), [Owner(number, name, name, name, "") for name in "abcd"]))
+            assert (read_owner(bucket), winner.number) == (winner, number)
+    assert len(bucket.list()) == KEPT
+    assert write_owner(bucket, Owner(1, "late", "e", "e", "")) == winner
 
 
 def test_check_leaves_nothing_behind(bucket):

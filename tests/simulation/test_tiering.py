@@ -9,6 +9,7 @@ import pytest
 from broker.config import RemoteConfig
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
 from broker.metadata.tasks import REASSIGN
+from broker.node.parts import prefix
 from broker.remote.bucket import BucketError, MissingObject, Stored
 from broker.tiering import leader, objects, service, store
 from tests.simulation.invariants import Broken
@@ -34,8 +35,10 @@ class SimBucket:
         self._maybe_fail()
 
     def create(self, name, data):
-        self.put(name, data)
-        return True
+        self._maybe_fail()
+        created = self.objects.setdefault(name, data) == data
+        self._maybe_fail()
+        return created
 
     def get(self, name, start=0, end=None):
         self._maybe_fail()
@@ -45,7 +48,7 @@ class SimBucket:
 
     def list(self, folder):
         self._maybe_fail()
-        return [Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(f"{folder}/")]
+        return [Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(folder.rstrip("/") + "/")]
 
     def folders(self, folder):
         return sorted({one.name.removeprefix(f"{folder}/").partition("/")[0] for one in self.list(folder)})
@@ -74,6 +77,7 @@ class Tiers(Mistakes):
         patch.setattr(objects, "BLOCK_BYTES", 2_000)
         patch.setattr(leader, "OBJECT_BYTES", 4_000)
         patch.setattr(leader, "FANOUT", 2)
+        patch.setattr(prefix, "LEASE_MS", 4_000)
         patch.setattr(leader, "VERSIONS_PER_FOLDER", 10)
         patch.setattr(leader, "DELETES_MAX", 5)
         often = {"log.retention.check.interval.ms": "1000", "auto.leader.rebalance.enable": "false"}  # a new leader loads indexes
@@ -147,12 +151,13 @@ class Tiers(Mistakes):
                 found = self.cluster._read_at(producer, offset)
                 offset, size = offset + len(list(decode_values(found.chunks))), size + found.size
             assert 8_000 <= size < 11_000
+        self.scheduler.run_until(self.scheduler.now_us + 1000 * prefix.LEASE_MS + SECOND_US)  # the last owner records
         terms = self._terms()
         self.bucket.requests.clear()
         self.scheduler.run_until(self.scheduler.now_us + 5 * SECOND_US)
         assert not self.bucket.requests, f"terms before and after: {terms}, {self._terms()}"
         self._set({"retention.ms": "1"})
-        self._wait("an empty bucket", lambda: list(self.bucket.objects) == ["owner"])
+        self._wait("an empty bucket", lambda: all(name.startswith("owners/") for name in self.bucket.objects))
 
 
 @pytest.mark.timeout(600)

@@ -3,34 +3,46 @@
 import asyncio
 import random
 from contextlib import closing, suppress
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from crc32c import crc32c
 
-from broker.backup.archive import DATA, MANIFESTS, Archive, BackupError
-from broker.backup.restoring import restore
-from broker.backup.rounds import KEPT_MS, Rounds, doubtful
-from broker.backup.source import Source
-from broker.coordinator.transactions.state import TransactionState
+from broker.backup import rounds, saving
+from broker.backup.archive import DATA, MANIFESTS, PROGRESS, Archive, BackupError, read_entries
+from broker.backup.cutting import cut_cluster
+from broker.backup.rounds import KEPT_MS, RoundContext, Rounds
+from broker.backup.source import Response, Source
+from broker.config import RemoteConfig
+from broker.coordinator.transactions.gate import CommitGate
+from broker.errors import KafkaError
+from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, topic_image
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import BrokerImage, MetadataImage
+from broker.metadata.operations.draft import ControllerPolicy, Draft
+from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
-from broker.partition.state import LogStart, decode_state, encode_command
+from broker.partition.state import LogStart, encode_command
 from broker.records.builder import build_batch
-from broker.records.reader import Record, read_batch
+from broker.records.reader import Record
 from broker.remote.bucket import BucketError, MissingObject, Stored
-from broker.replicas.forced_recovery import read_image
 from broker.security.acls import Acl
 from broker.security.credentials import Credential
-from cli.config import load, node_config
+from broker.tiering.store import Store
 from raft.core.membership import encode, simple
-from wal.entry import META_GROUP, Entry, EntryKind
-from wal.filesystem import RealFileSystem
+from tests.memory_filesystem import MemoryFileSystem
+from tests.restored import SMALL, restored
+from wal.entry import Entry, EntryKind
 from wal.logs.store import WalStore
-from wal.settings import WalSettings
-from wal.snapshot import SnapshotStore
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch):
+    monkeypatch.setattr(rounds, "AGAIN_S", 0)
 
 
 class MemoryBucket:
@@ -65,9 +77,15 @@ class MemoryBucket:
             self.reply(self.objects.pop(name))
 
 
-def open_store(directory):
-    directory.mkdir(exist_ok=True)
-    return WalStore.open(RealFileSystem(), str(directory), WalSettings(), wall_ms=lambda: 1)
+class DirectStore(Store):
+    """Its cluster always owns the bucket."""
+
+    def __init__(self, bucket):
+        super().__init__(RemoteConfig(url=bucket.url), MemoryBudget(1 << 30))
+        self._bucket, self.check_owner = lambda _: bucket, lambda _: asyncio.sleep(0)
+
+    async def on_thread(self, work):
+        return work()
 
 
 class Leader:
@@ -76,7 +94,7 @@ class Leader:
     def __init__(self, log, segment_bytes):
         self.partition = Partition("t", log.partition, log.group_id[:16], PartitionContext(None, lambda: 1, lambda: False))
         self.configure(TopicConfig.parse({}, None, segment_bytes))
-        self.attach(SimpleNamespace(log=log, term=1, read=lambda job, done: done(job.run())))
+        self.attach(SimpleNamespace(log=log, term=1, applied_index=0, read=lambda job, done: done(job.run())))
         log.capture_state = self.capture
 
     def __getattr__(self, name):
@@ -89,28 +107,44 @@ class Leader:
 class World:
     """Replicas with different segment sizes. `model`: the values of each partition by offset."""
 
-    def __init__(self, directory, partitions, nodes=1):
+    def __init__(self, partitions, nodes=1):
         topic = topic_image(TopicCreated("t", b"t" * 16, (PartitionSpec((1,)),) * partitions))
         self.image = MetadataImage(1, "ab" * 16, topics={"t": topic})
-        self.directory, self.bucket, self.now_ms = directory, MemoryBucket(), 0
-        self.archive = Archive(self.bucket)
+        self.bucket, self.now_ms, self.random = MemoryBucket(), 0, random.Random(0)
+        self.archive, self.term = Archive(self.bucket), 1
         self.groups = [one.group_id for one in topic.partitions]
         self.model = {group: {} for group in self.groups}
-        self.stores = [open_store(directory / str(node)) for node in range(nodes)]
+        self.stores = [WalStore.open(MemoryFileSystem(self.random), "data", SMALL, wall_ms=lambda: 1) for _ in range(nodes)]
         self.replicas = [
             {group: Leader(store.create_group(group, "t", encode(simple([1]))), 8192 << node) for group in self.groups}
             for node, store in enumerate(self.stores)
         ]
-        self.sources = [Source(replicas, lambda: self.bucket, 0) for replicas in self.replicas]
-        self.rounds = [Rounds(self.archive, lambda node, payload, _: self.sources[node].answer(0, payload), 0) for _ in range(nodes)]
+        self.sources = [self.source(replicas, self.bucket) for replicas in self.replicas]
+        self.rounds = [self.elect(node) for node in range(nodes)]
+
+    def new_id(self):
+        return self.random.randbytes(16)
+
+    def source(self, replicas, bucket):
+        clock = SimpleNamespace(now_ms=lambda: self.now_ms, call_later=lambda *_: None)
+        return Source(replicas, SimpleNamespace(gate=CommitGate(clock), commit_standings=dict), DirectStore(bucket), clock, self.new_id)
+
+    def elect(self, node):
+        def call(broker, payload, _timeout_ms):
+            return self.sources[broker].answer(0, payload)
+
+        return Rounds(RoundContext(DirectStore(self.bucket), lambda: self.image, lambda: [node], call, lambda: self.now_ms, self.new_id))
 
     def append(self, group, kind, payload):
         for replicas in self.replicas:
             log = replicas[group].group.log
-            entry = Entry(1, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, int(kind == EntryKind.DATA))
+            entry = Entry(
+                self.term, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, int(kind == EntryKind.DATA)
+            )
             log.append([entry])
             log.advance_commit(entry.index)
             replicas[group].apply([entry])
+            replicas[group].group.applied_index = entry.index
 
     def produce(self, group, value):
         offset = self.replicas[0][group].high_watermark
@@ -129,28 +163,11 @@ class World:
 
     def save(self, node=0, after_ms=1):
         self.now_ms += after_ms
-        try:
-            asyncio.run(self.rounds[node].run(self.image, [node], self.now_ms))
-        except (BackupError, BucketError):
-            self.rounds[node].forget()
-            raise
+        asyncio.run(self.rounds[node].run())
+        asyncio.run(self.rounds[node].collect())
 
     def restored(self):
-        directory, found = self.directory / f"restored-{self.bucket.requests}", {group: {} for group in self.groups}
-        with closing(open_store(directory)) as store:
-            restore(self.archive, self.archive.newest(), store, node_config(load({"data_dir": str(directory)}, {}, None)), "cd" * 16)
-        with closing(open_store(directory)) as store:
-            self.restored_image = read_image(store.groups[META_GROUP], SnapshotStore(store.fs, str(directory), "none"))
-            for group in self.groups:
-                log = store.groups[group]
-                index = log.first_index
-                while index <= log.last_index:
-                    job = log.read_job(index, 1 << 20)
-                    job.run()
-                    index, start = job.entries[-1].index + 1, decode_state(log.applied_state.data).log_start_offset
-                    batches = [one.payload() for one in job.entries if one.kind == EntryKind.DATA and one.size and one.base_offset >= start]
-                    found[group] |= {record.offset: record.value for batch in batches for record in read_batch(batch)}
-        return found
+        return restored(self.archive).records
 
     def close(self):
         for store in self.stores:
@@ -158,17 +175,17 @@ class World:
 
 
 @pytest.fixture
-def world(tmp_path):
-    with closing(World(tmp_path, 1)) as world:
+def world():
+    with closing(World(1)) as world:
         world.produce(world.groups[0], b"first")
         world.save()
         yield world
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_restore_equals_the_model_at_the_time_of_its_manifest(tmp_path, seed):
+def test_a_restore_equals_the_model_at_the_time_of_its_manifest(seed):
     rng, models, node = random.Random(seed), {}, 0
-    with closing(World(tmp_path, 3, 2)) as world:
+    with closing(World(3, 2)) as world:
         for step in range(1, 121):
             for _ in range(rng.randrange(5)):
                 world.produce(rng.choice(world.groups), rng.randbytes(rng.randrange(3000)))
@@ -191,8 +208,8 @@ def test_a_restore_equals_the_model_at_the_time_of_its_manifest(tmp_path, seed):
         assert any(chain.start for chain in manifest.chains.values())
 
 
-def test_slow_partitions_share_an_object_and_idle_ones_cause_no_request(tmp_path):
-    with closing(World(tmp_path, 1000)) as world:
+def test_slow_partitions_share_an_object_and_idle_ones_cause_no_request():
+    with closing(World(1000)) as world:
         for group in world.groups:
             world.produce(group, b"slow")
         world.save()
@@ -213,10 +230,12 @@ def test_small_pieces_are_merged_and_collected(world):
 
 
 @pytest.mark.parametrize("during", [False, True])
-def test_a_key_stays_deleted_if_its_tombstone_was_never_saved(world, during):
+def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(world, during):
     (group,) = world.groups
     leader = world.replicas[0][group]
     leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
+    held, answer = [], world.sources[0].answer
+    world.sources[0].answer = lambda *call: held.append(world.sources[0].holds()) or answer(*call)
     world.produce(group, None)
     for _ in range(10):
         world.produce(group, bytes(3000))
@@ -232,13 +251,11 @@ def test_a_key_stays_deleted_if_its_tombstone_was_never_saved(world, during):
     if during:
         read, once = leader.group.read, [compact]
         leader.group.read = lambda job, done: (read(job, done), once and once.pop()())
-        with pytest.raises(BackupError, match="compacted during"):
-            world.save()
-        leader.group.read = read
     else:
         compact()
-    world.save()
-    assert sorted(world.restored()[group]) == list(range(2, 12))
+    world.save(after_ms=DAY_MS)
+    assert any(held) == during and not world.sources[0].holds()
+    assert sorted(world.restored()[group]) == list(range(0 if during else 2, 12))
 
 
 @pytest.mark.parametrize("folder", [DATA, MANIFESTS])
@@ -249,7 +266,7 @@ def test_every_flipped_or_missing_byte_is_reported_with_its_object(world, folder
         for rest in (b"", bytes([byte ^ 1]) + whole[place + 1 :]):
             world.bucket.objects[name] = whole[:place] + rest
             with pytest.raises(BackupError, match=name):
-                list(world.archive.entries(world.archive.newest().chains[world.groups[0]]))
+                list(read_entries(world.archive.newest().chains[world.groups[0]], world.archive.read))
 
 
 def test_users_and_acls_return_and_no_producer_id_is_used_again(world):
@@ -258,8 +275,7 @@ def test_users_and_acls_return_and_no_producer_id_is_used_again(world):
         builder.apply(record)
     world.image = builder.image(2)
     world.save()
-    assert world.restored() == world.model
-    image = world.restored_image
+    image = restored(world.archive).image
     assert (image.users, list(image.acls.values())) == (world.image.users, [(acl,)])
     assert image.next_producer_id > 1 << 32
 
@@ -273,7 +289,7 @@ def test_a_deleted_object_is_uploaded_again(world):
 
 def test_no_backup_is_published_without_a_partition(world):
     world.produce(world.groups[0], b"second")
-    world.sources[0] = Source(world.replicas[0], MemoryBucket, 0)
+    world.sources[0] = world.source(world.replicas[0], MemoryBucket())
     with pytest.raises(BackupError, match="same storage"):
         world.save()
     world.replicas[0].clear()
@@ -282,9 +298,94 @@ def test_no_backup_is_published_without_a_partition(world):
     assert world.archive.newest().number == 1
 
 
-def test_transactions_that_end_during_the_cut_are_named():
-    state = TransactionState
-    before = {"open": (state.ONGOING, 1, 0, 5), "ends": (state.ONGOING, 2, 0, 5), "marking": (state.PREPARE_COMMIT, 3, 0, 5)}
-    before |= {"idle": (state.COMPLETE_COMMIT, 4, 0, 5), "again": (state.COMPLETE_COMMIT, 5, 0, 5)}
-    after = before | {"ends": (state.COMPLETE_COMMIT, 2, 0, 5), "again": (state.COMPLETE_COMMIT, 5, 0, 9)}
-    assert doubtful(before, after) == ("again", "ends", "marking")
+@pytest.mark.parametrize("compacted", [False, True])
+def test_a_large_backup_ends_although_every_attempt_fails_and_gets_a_new_leader(monkeypatch, compacted):
+    for name in ("READ_BYTES", "SHARED_BYTES", "STEP_BYTES"):
+        monkeypatch.setattr(saving, name, 3000)
+    monkeypatch.setattr(rounds, "PROGRESS_MS", 0)
+    with closing(World(2)) as world:
+        for group in world.groups * 30:
+            world.produce(group, bytes(3000))
+        world.write()
+        for leader in world.replicas[0].values() if compacted else ():
+            leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
+            job = leader.group.log.sealed.rewrite_job(1, 30, SimpleNamespace(begin=len, payload=lambda _, data: data, is_outdated=lambda _: False))
+            while not job.step():
+                pass
+            assert job.complete()
+        answer, attempts = world.sources[0].answer, 0
+
+        async def failing(sender, payload):
+            world.now_ms += 1
+            if len(world.bucket.list(DATA)) >= 10 * attempts:
+                raise ConnectionError("killed")
+            return await answer(sender, payload)
+
+        world.sources[0].answer = failing
+        while world.archive.newest() is None:
+            attempts += 1
+            assert attempts < 12
+            world.produce(world.groups[0], b"more")
+            world.rounds[0] = world.elect(0)
+            with suppress(BackupError):
+                world.save()
+        assert attempts > 5 and not world.bucket.list(PROGRESS)
+        assert world.restored() == world.model
+
+
+def test_a_log_with_other_entries_does_not_continue_the_backup(world):
+    (group,) = world.groups
+    with closing(World(1)) as other:
+        other.bucket, other.archive, other.term, other.random = world.bucket, world.archive, 2, world.random
+        other.replicas[0][group].group.term = 2
+        other.sources, other.rounds = [other.source(other.replicas[0], world.bucket)], [other.elect(0)]
+        other.produce(group, b"other")
+        other.save()
+        assert other.restored() == other.model
+
+
+@pytest.mark.parametrize("after", [(2, 7, (5,)), (1, 8, (5,)), (1, 7, ()), None])
+def test_a_cut_does_not_count_if_a_commit_was_decided_or_completed(after):
+    standings = {"pause": (1, 7, (5,)), "resume": (1, 7, (5,))}
+
+    async def ask(step):
+        return {1: Response(standings={b"coordinator": standings[step]} if standings.get(step) else {})}
+
+    assert asyncio.run(cut_cluster(ask, MetadataImage)).committed == (5,)
+    standings["resume"] = after
+    with pytest.raises(BackupError, match="were committed"):
+        asyncio.run(cut_cluster(ask, MetadataImage))
+
+
+def test_commits_go_on_if_the_leader_of_the_backup_is_lost():
+    timers, ran = [], []
+    gate = CommitGate(SimpleNamespace(call_later=lambda _, then: timers.append(then), call_soon=lambda then: then()))
+    gate.close(1)
+    gate.open()
+    gate.close(1)
+    gate.enter(lambda: ran.append(1))
+    timers[0]()
+    assert (ran, gate.running) == ([], 0)
+    timers[1]()
+    assert (ran, gate.running) == ([1], 1)
+
+
+def test_a_prefix_stays_with_the_cluster_that_knows_its_token_and_has_kept_an_address():
+    def claim(image, node, seen, token, force=False):
+        draft = Draft(image, ControllerPolicy())
+        ClaimPrefix("url", node, seen, token, force).execute(draft)
+        return draft.image
+
+    def at(image, *ports):
+        return replace(image, brokers={node: BrokerImage(node, "", port, "") for node, port in enumerate(ports, 1)})
+
+    copy = claim(at(MetadataImage(cluster_id="ab"), 10, 20), 1, "", "a")
+    original = claim(copy, 1, "a", "b")
+    for failed_write in range(200):
+        original = claim(original, 1, "b", str(failed_write))
+    with pytest.raises(KafkaError, match="has used it since"):
+        claim(copy, 1, "b", "c")
+    with pytest.raises(KafkaError, match="other addresses"):
+        claim(at(original, 11, 21), 2, "b", "c")
+    moved = claim(claim(at(original, 11, 20), 2, "b", "c"), 1, "c", "d")
+    assert moved.prefixes["url"].history == copy.prefixes["url"].history != claim(copy, 1, "d", "e", True).prefixes["url"].history

@@ -439,8 +439,8 @@ class GroupLog:
     def read_job_at_timestamp(self, timestamp_ms: int) -> ReadJob:
         return plan_read_at_timestamp(self, self._owner.access, timestamp_ms)
 
-    def start_state_job(self) -> StartStateReader:
-        return plan_start_state(self, self._owner.access)
+    def start_state_job(self, offset: int = 0) -> StartStateReader:
+        return plan_start_state(self, self._owner.access, max(offset, self.start_offset))
 
     @property
     def memory_entries(self) -> list[Entry]:

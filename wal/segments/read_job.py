@@ -356,11 +356,11 @@ def plan_read_at_timestamp(log: Log, access: SegmentAccess, timestamp_ms: int) -
     return ReadJob(entries[start:])
 
 
-def plan_start_state(log: Log, access: SegmentAccess) -> StartStateReader:
-    info = None if log.reset_pending else log.durable.segments.start_at(log.start_offset)
+def plan_start_state(log: Log, access: SegmentAccess, offset: int) -> StartStateReader:
+    info = None if log.reset_pending else log.durable.segments.start_at(offset)
     if info is not None and info.first_index >= log.first_index:
         return StartStateReader(access, _place(log, access, info, None)[0], log.key, None)
-    pending = [start.state for start in log.starts if start.state.next_offset <= log.start_offset]
+    pending = [start.state for start in log.starts if start.state.next_offset <= offset]
     return StartStateReader(access, "", log.key, pending[-1] if pending else None)
 
 

@@ -86,6 +86,11 @@ class Leader:
 
         machine.shard.submit(name, lambda: machine.complete(name, producer, self._wall_time_ms()), lambda done: None, failed)
 
+    def committing(self) -> tuple[int, ...]:
+        """The producers whose commits are decided, but not complete."""
+        decided = (job.transaction for job in self._jobs.values())
+        return tuple(sorted(one.producer_id for one in decided if one.state is TransactionState.PREPARE_COMMIT))
+
     def when_idle(self, transactional_id: str, limit_ms: int, then: Callable[[], None]) -> None:
         """Call `then` once: when the transaction is complete, when leadership is lost, or after `limit_ms`."""
         waiting = self._idle_waiters.setdefault(transactional_id, [])

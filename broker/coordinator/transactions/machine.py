@@ -81,6 +81,7 @@ class TransactionMachine:
         "_on_depose",
         "_on_lead",
         "_values",
+        "commits",
         "has_room",
         "memory_bytes",
         "shard",
@@ -94,6 +95,7 @@ class TransactionMachine:
     def __init__(self, changed: Changed = _ignore, on_lead: Callable[[], None] = lambda: None, on_depose: Callable[[], None] = lambda: None) -> None:
         self.transactions: dict[str, Transaction] = {}
         self.term = 0
+        self.commits = 0  # decisions that this replica has replayed; not a part of the state
         self._values: dict[str, bytes] = {}
         self._offsets: dict[str, int] = {}  # of the records that were replayed since `restore`
         self.size_bytes = self.memory_bytes = 0
@@ -128,6 +130,7 @@ class TransactionMachine:
         self._values[transactional_id] = value
         self._offsets[transactional_id] = record.offset
         self._count(transactional_id, 1)
+        self.commits += transaction.state is TransactionState.PREPARE_COMMIT
         if self._leading:
             self._changed(transaction)
 

@@ -16,6 +16,7 @@ from broker.coordinator.runtime.coordinators import Coordinators
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.shard import Shard
+from broker.coordinator.transactions.gate import CommitGate
 from broker.coordinator.transactions.leader import Leader
 from broker.coordinator.transactions.machine import Answer, Producer, ProducerIdNeededError, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver, MarkerSender, SenderParts
@@ -59,6 +60,7 @@ class TransactionService:
         self._ticks = 0
         self._opening: Leader | None = None
         self.receiver = receiver
+        self.gate = CommitGate(self._clock)
         self.coordinators: Coordinators[TransactionMachine] = Coordinators(
             TRANSACTIONS_TOPIC, self._make, self._attach, parts.sender.image, self._clock, parts.wall_time_ms
         )
@@ -212,12 +214,22 @@ class TransactionService:
     ) -> None:
         """EndTxn. `client_version` 2 bumps the epoch."""
         now_ms = self._parts.wall_time_ms()
-        self._run(
-            transactional_id,
-            lambda m, new_id: m.end(transactional_id, producer, commit, client_version, new_id, now_ms),
-            done,
-            request_bytes=request_bytes,
-        )
+
+        def run(machine: TransactionMachine, new_id: int) -> Outcome[Answer]:
+            return machine.end(transactional_id, producer, commit, client_version, new_id, now_ms)
+
+        def left(answer: Answer) -> None:
+            self.gate.leave()
+            done(answer)
+
+        if commit:
+            self.gate.enter(partial(self._run, transactional_id, run, left, request_bytes=request_bytes))
+        else:
+            self._run(transactional_id, run, done, request_bytes=request_bytes)
+
+    def commit_standings(self) -> dict[int, tuple[int, int, tuple[int, ...]]]:
+        """For each partition that this node leads: its term, its count of commits, and the producers whose commits lack markers."""
+        return {one.machine.shard.index: (one.machine.term, one.machine.commits, one.committing()) for one in self._leading_here()}
 
     def serve(self, sender: int, method: str, payload: bytes, reply: Callable[[bytes], None]) -> None:
         """Serve a request of `broker.coordinator.transactions.wire` from another node or this one. Calls `reply` once."""

@@ -19,6 +19,7 @@ from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.mirrors import MirrorOperation, check_own_settings
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.operations.quotas import AlterQuotas
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
@@ -432,6 +433,7 @@ Operation = (
     | CreateToken
     | SetTokenExpiry
     | MirrorOperation
+    | ClaimPrefix
 )
 
 __all__ = [

@@ -11,6 +11,7 @@ import msgspec
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
+from broker.remote.bucket import BucketError
 from broker.tiering.inspection import METHOD_INSPECT, inspect
 
 
@@ -50,3 +51,14 @@ class RemoteRequests:
         if answer is None:
             raise Refused("no_leader", f"the leader of {topic}-{partition} has not answered", "try again")
         return answer
+
+    async def take_over(self) -> Mapping[str, Any]:
+        self._check_current()
+        url, member = self._base.config.remote.url, self._progress.member
+        if not url or member is None:
+            raise Refused("no_bucket", "this node has no remote.url", "set it on all nodes, and restart them")
+        try:
+            await member.prefix.take_over()
+        except BucketError as error:
+            raise Refused("no_bucket", str(error), "run chronik-server config check; only a prefix of a copy of this cluster can be taken") from error
+        return {"url": url}

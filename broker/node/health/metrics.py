@@ -102,6 +102,8 @@ def _node(base: NodeBase, progress: Progress, health: Health) -> Iterator[Family
     if progress.member is not None:
         if base.config.remote.url:
             yield from tier_families(progress.member.tiering)
+            if progress.member.backups is not None:
+                yield from progress.member.backups.families()
         groups = progress.member.driver.groups.values()
         led = sum(group.core.role == Role.LEADER for group in groups)
         help_text = "Raft groups of this node by role, metadata included."

@@ -3,42 +3,52 @@
 from __future__ import annotations
 
 import logging
-from functools import cache, partial
+from collections.abc import Callable, Collection, Iterator, Mapping
 
-from crc32c import crc32c
-
-from broker.backup.archive import Archive, BackupError
-from broker.backup.rounds import Rounds
+from broker.backup.archive import BackupError
+from broker.backup.needs import Needs
+from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Source
+from broker.coordinator.transactions.service import TransactionService
+from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.metrics import Family, counter, gauge
 from broker.node.parts.base import NodeBase
-from broker.node.parts.member import Member
-from broker.remote.bucket import BucketError, open_bucket
-from broker.remote.threads import on_thread
-from broker.replicas.group_views import alive_nodes
+from broker.partition.partition import Partition
+from broker.remote.bucket import BucketError
+from broker.tiering.store import Store
+from wal.entry import GroupId
 from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_cluster")
 
 METHOD_BACKUP = "backup.step"
-BEHIND = Trouble("backup_behind", "check the bucket and [remote] on all nodes (docs/operations/backup.md)", expires_ms=UNTIL_CLEARED)
+BEHIND = Trouble("backup_behind", "mend the cause; check [remote] on all nodes (docs/operations/backup.md)", expires_ms=UNTIL_CLEARED)
+NOT_COLLECTED = Trouble("backup_not_collected", "run chronik-server config check; the bucket grows meanwhile", 30_000, UNTIL_CLEARED)
 RETRY_MS = 5_000
 GRACE_MS = 10_000
 
 
 class Backups:
-    def __init__(self, base: NodeBase, member: Member) -> None:
-        remote = base.config.remote
-        self._base = base
-        self._member = member
-        self._interval_ms = remote.backup_interval_ms
-        self._bucket = cache(partial(open_bucket, remote))
-        self._place = crc32c(remote.url.encode())
-        self._source = Source(member.replicas.by_id, self._bucket, self._place)
+    """`controls`: this node leads `__meta` with a lease. `_since_ms`: when its leadership began."""
+
+    def __init__(
+        self,
+        base: NodeBase,
+        partitions: Mapping[GroupId, Partition],
+        transactions: TransactionService,
+        store: Store,
+        controls: Callable[[], bool],
+        alive: Callable[[], Collection[int]],
+    ) -> None:
+        self._base, self._controls = base, controls
+        self._interval_ms = base.config.remote.backup_interval_ms
+        self._source = Source(partitions, transactions, store, base.clock, base.random_id)
+        self.needs = Needs(store, base.clock, self._source.holds)
+        self._context = RoundContext(store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id)
         self._rounds: Rounds | None = None
         self._busy = False
-        self._next_ms = 0
-        self._saved_ms = base.clock.now_ms()  # or the beginning of this node's leadership
+        self._term = self._next_ms = self._since_ms = self._failures = 0
         self._failure = ""
         base.links.serve(METHOD_BACKUP, self._source.answer)
 
@@ -46,35 +56,65 @@ class Backups:
         """Called about twice a second."""
         base = self._base
         if not base.machine.serving:
-            self._saved_ms, self._rounds, self._failure = now_ms, None, ""
-        elif not self._busy and now_ms >= self._next_ms and self._member.meta_group.lease_valid():
+            self._rounds = None
+            base.troubles.clear(BEHIND)
+            base.troubles.clear(NOT_COLLECTED)
+            return
+        if self._rounds is None or self._term != base.machine.term:
+            self._rounds, self._term, self._since_ms, self._next_ms, self._failure = Rounds(self._context), base.machine.term, now_ms, 0, ""
+        if not self._busy and now_ms >= self._next_ms and self._controls():
             self._busy, self._next_ms = True, now_ms + self._interval_ms
-            base.tasks.spawn(self._save(now_ms))
-        if now_ms - self._saved_ms > 2 * self._interval_ms + GRACE_MS:
-            base.troubles.report(BEHIND, f"no backup for {(now_ms - self._saved_ms) // 1000} s: {self._failure or 'the upload is still running'}")
+            base.tasks.spawn(self._save(self._rounds))
+        age_ms = self._age_ms(self._rounds)
+        if age_ms > 2 * self._interval_ms + GRACE_MS and now_ms > self._since_ms + GRACE_MS:
+            reason = self._rounds.obstacle or self._failure or "the upload is still running"
+            base.troubles.report(BEHIND, f"no backup for {age_ms // 1000} s: {reason}")
         else:
-            base.troubles.clear(BEHIND, "")
+            base.troubles.clear(BEHIND)
+
+    def _age_ms(self, rounds: Rounds) -> int:
+        """Without a known backup, the age counts from the election."""
+        base = self._base
+        return max(0, base.wall_time_ms() - rounds.complete_ms) if rounds.complete_ms else base.clock.now_ms() - self._since_ms
+
+    def families(self) -> Iterator[Family]:
+        yield counter("chronik_backup_written_bytes_total", "Bytes of partitions written to the backup.", self._source.written_bytes)
+        yield counter("chronik_backup_failures_total", "Attempts to make a backup that have failed.", self._failures)
+        if (rounds := self._rounds) is not None:
+            text = "Time since the backup was complete (reported by the controller)."
+            yield gauge("chronik_backup_age_seconds", text, self._age_ms(rounds) / 1000)
+            yield gauge("chronik_backup_bytes", "Bytes that a restore downloads (reported by the controller).", rounds.size_bytes)
+
+    def _image(self) -> MetadataImage:
+        if not self._controls():
+            raise BackupError("this node is no longer the controller")
+        return self._base.image()
 
     async def _call(self, broker: int, payload: bytes, timeout_ms: int) -> bytes:
         if broker == self._base.node_id:
             return await self._source.answer(broker, payload)
         return await self._base.links.call(broker, METHOD_BACKUP, payload, timeout_ms)
 
-    async def _save(self, now_ms: int) -> None:
+    async def _save(self, rounds: Rounds) -> None:
         base = self._base
         try:
             if not is_finalized(base.image(), RELEASE_0_3):
                 raise BackupError("backups begin after kraft-ctl upgrade finalize")
-            self._rounds = self._rounds or Rounds(Archive(await on_thread(self._bucket)), self._call, self._place)
-            await self._rounds.run(base.image(), sorted({base.node_id, *alive_nodes(self._member.driver)}), base.wall_time_ms())
-            self._saved_ms, self._failure = now_ms, ""
-        except (BackupError, BucketError, OSError) as error:
+            await rounds.run()
+            self._failure = ""
+            await self._collect(rounds)
+        except (BackupError, BucketError) as error:
             if str(error) != self._failure:
                 log.warning("The backup has failed and is tried again: %s", error)
-            if not self._failure:
-                self._next_ms = min(self._next_ms, base.clock.now_ms() + RETRY_MS)
+            self._next_ms = min(self._next_ms, base.clock.now_ms() + (RETRY_MS if not self._failure else 12 * RETRY_MS))
             self._failure = str(error)
-            if self._rounds is not None:
-                self._rounds.forget()
+            self._failures += 1
         finally:
             self._busy = False
+
+    async def _collect(self, rounds: Rounds) -> None:
+        try:
+            await rounds.collect()
+            self._base.troubles.clear(NOT_COLLECTED)
+        except BucketError as error:
+            self._base.troubles.report(NOT_COLLECTED, f"older backups are not deleted: {error}")

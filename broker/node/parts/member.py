@@ -18,9 +18,11 @@ from broker.metadata.replication.membership import MetaMembers
 from broker.metadata.replication.snapshots import SnapshotFiles
 from broker.mirror.context import MirrorContext
 from broker.mirror.service import Mirrors
+from broker.node.parts.backups import Backups
 from broker.node.parts.base import NodeBase
 from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
+from broker.node.parts.prefix import Prefix
 from broker.node.parts.tracing import Tracing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
@@ -155,6 +157,9 @@ class Member:
         self.retention.queues = self.shares.keeper
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
+        self.prefix = Prefix(base, objects)
+        objects.check_owner = self.prefix.check
+        self.backups = self._backups(base, objects) if config.remote.backup_interval_ms else None
         self.tiering = Tiering(self._tier_context(base), objects)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
@@ -166,7 +171,8 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.prefix.run]
+        optional += [self.backups.run] if self.backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
     def _serve_calls(self, links: Links) -> None:
@@ -218,11 +224,18 @@ class Member:
             troubles=base.troubles,
             queues=self.shares.keeper,
             alive=lambda: alive_nodes(self.driver),
-            controls=lambda: self.meta_group.serving and self.meta_group.lease_valid(),
+            controls=self._controls,
             new_id=base.random_id,
             check_interval_ms=int_setting(base.settings, "log.retention.check.interval.ms"),
             keep_ms=base.config.remote.kept_for_backups_ms,
+            backups=self.backups.needs if self.backups is not None else None,
         )
+
+    def _controls(self) -> bool:
+        return self.meta_group.serving and self.meta_group.lease_valid()
+
+    def _backups(self, base: NodeBase, store: Store) -> Backups:
+        return Backups(base, self.replicas.by_id, self.transactions.service, store, self._controls, lambda: alive_nodes(self.driver))
 
     def _tier(self, now_ms: int) -> None:
         if self.tiering.store.url or self.retention.found_tiered:
@@ -321,7 +334,8 @@ class Member:
 
     def _compact(self, now_ms: int) -> None:
         self._ranges.run(now_ms, self.replicas.by_id.values(), self.cleaning.passes)
-        self.cleaning.run(now_ms, self.replicas.by_id)
+        if self.backups is None or not self.backups.needs.holds():
+            self.cleaning.run(now_ms, self.replicas.by_id)
 
     def _agree(self, now_ms: int) -> None:
         self._agreement.run(now_ms, self.replicas.by_id)

@@ -1,0 +1,69 @@
+"""Finds one end for each partition, such that all of them together are a state that clients could have seen.
+
+Groups are cut before records, and schemas after them. So no group is ahead of its data, and no record lacks its schema. New commits wait meanwhile.
+A cut counts only if no coordinator has changed, and no commit was decided or completed. Each transaction is then whole, undecided, or decided with
+all of its records before the cut.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NamedTuple
+
+from broker.backup.archive import BackupError
+from broker.backup.source import Response, Standing, Step, step_of
+from broker.metadata.image import MetadataImage
+
+ORDER: tuple[Step, ...] = ("groups", "records", "schemas")
+
+Ask = Callable[[Step], Awaitable[Mapping[int, Response]]]
+"""Sends a step to all brokers."""
+
+
+class End(NamedTuple):
+    term: int
+    last_index: int
+    broker: int
+
+
+class ClusterCut(NamedTuple):
+    """`committed`: the producers whose open transactions a restore must commit."""
+
+    image: MetadataImage
+    ends: dict[bytes, End]
+    committed: tuple[int, ...]
+
+
+def _standings(responses: Mapping[int, Response]) -> dict[bytes, Standing]:
+    return dict(sorted(one for response in responses.values() for one in response.standings.items()))
+
+
+def check_no_commit(before: Mapping[bytes, Standing], after: Mapping[bytes, Standing]) -> None:
+    if before != after:
+        raise BackupError("transactions were committed, or their coordinator has changed, while the ends of the partitions were noted")
+
+
+async def cut_cluster(ask: Ask, current_image: Callable[[], MetadataImage]) -> ClusterCut:
+    """Raises BackupError. The image is taken after the groups, so it has every topic that a group or a commit has used."""
+    answers = {"pause": await ask("pause")}
+    for step in ORDER:
+        answers[step] = await ask(step)
+        if step == "groups":
+            image = current_image()
+    resumed = await ask("resume")
+    found = dict(sorted((group, End(*end, broker)) for step in answers.values() for broker, one in step.items() for group, end in one.ends.items()))
+    ends, missing = dict[bytes, End](), []
+    for topic in image.topics.values():
+        for partition in topic.partitions:
+            if partition.group_id in found:
+                ends[partition.group_id] = found[partition.group_id]
+            elif partition.group_id not in image.lost:
+                missing.append((topic.name, partition.partition))
+    if missing:
+        name, number = missing[0]
+        errors = "".join(f"; node {broker}: {one.error}" for broker, one in answers[step_of(name)].items() if one.error)
+        more = f" and of {len(missing) - 1} more partitions" if len(missing) > 1 else ""
+        raise BackupError(f"no leader of {name}-{number}{more} has answered, which stops the backup of all topics{errors}")
+    standings = _standings(answers["pause"])
+    check_no_commit(standings, _standings(resumed))
+    return ClusterCut(image, ends, tuple(sorted(producer for _, _, producers in standings.values() for producer in producers)))

@@ -1,0 +1,28 @@
+"""Downloads the pieces of a restore ahead of their use, several at a time."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from concurrent.futures import Future
+
+from broker.backup.archive import Archive, Piece
+from broker.remote.threads import start_thread
+from wal.errors import check
+
+AHEAD_PIECES = 16
+
+
+class Downloads:
+    def __init__(self, archive: Archive, pieces: Iterable[Piece]) -> None:
+        """`pieces`: in the order in which they are taken."""
+        self._archive, self._pieces = archive, iter(pieces)
+        self._running: deque[tuple[Piece, Future[bytes]]] = deque()
+
+    def take(self, piece: Piece) -> bytes:
+        """Blocks. Raises BackupError."""
+        while len(self._running) < AHEAD_PIECES and (later := next(self._pieces, None)) is not None:
+            self._running.append((later, start_thread(self._archive.read, later)))
+        first, data = self._running.popleft()
+        check(first is piece, "the pieces of a backup must be taken in order")
+        return data.result()

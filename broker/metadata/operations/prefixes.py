@@ -1,0 +1,46 @@
+"""Decides whether this cluster may write the next owner record of its prefix in a bucket (docs/adr/0093)."""
+
+from __future__ import annotations
+
+from broker.errors import ErrorCode, KafkaError
+from broker.metadata.image import MetadataImage
+from broker.metadata.operations.draft import Draft, OperationResult
+from broker.metadata.operations.operation import OperationBase
+from broker.metadata.records import PrefixClaimed
+
+TOKENS_KEPT = 64
+"""A write that the bucket carries out late must still be recognised."""
+
+
+def places_of(image: MetadataImage) -> dict[int, str]:
+    return {node: f"{broker.raft_address} {broker.host}:{broker.port}" for node, broker in image.brokers.items()}
+
+
+def origin_of(image: MetadataImage) -> str:
+    """The id that the cluster had when it first used a bucket."""
+    return next((claim.origin for claim in image.prefixes.values()), image.cluster_id)
+
+
+class ClaimPrefix(OperationBase, frozen=True, omit_defaults=True):
+    """Remember `token` before it is written. `seen`: the token of the newest record, "" if there is none. `force`: an administrator's decision."""
+
+    url: str
+    node_id: int
+    seen: str
+    token: str
+    force: bool = False
+
+    def execute(self, draft: Draft) -> OperationResult:
+        image, places = draft.image, places_of(draft.image)
+        before = image.prefixes.get(self.url)
+        known = not self.seen or any(self.seen in claim.tokens for claim in image.prefixes.values())
+        if not known and not self.force:
+            raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "a copy of this cluster, or the original of this copy, has used it since")
+        if self.seen and not self.force and before is not None and before.places and before.places.get(self.node_id) != places.get(self.node_id):
+            # The original may be idle and still run. In a real cluster, a node that has kept its address accepts the new ones.
+            raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "this cluster has used it from other addresses, so these nodes may be a copy")
+        earlier = [token for token in before.tokens if token != self.seen] if before is not None else []
+        tokens = (*earlier[2 - TOKENS_KEPT :], *([self.seen] if self.seen and known else []), self.token)
+        history = before.history if before is not None and self.seen and known else self.token
+        draft.add(PrefixClaimed(self.url, origin_of(image), history, tokens, places))
+        return OperationResult()

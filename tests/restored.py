@@ -1,0 +1,96 @@
+"""Restores a backup into memory, and reads it as a consumer with read_committed would."""
+
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from broker.backup.restoring import restore
+from broker.config import NodeConfig, StorageConfig
+from broker.coordinator.groups.state import GroupsState
+from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.metadata.image import MetadataImage
+from broker.partition.observer import split_state
+from broker.partition.state import decode_state
+from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
+from broker.records.control import markers_of
+from broker.records.reader import read_batch
+from broker.replicas.forced_recovery import read_image
+from broker.tiering.objects import check_bytes, unpack_index
+from tests.memory_filesystem import MemoryFileSystem
+from wal.entry import META_GROUP, EntryKind
+from wal.logs.store import WalStore
+from wal.settings import WalSettings
+from wal.snapshot import SnapshotStore
+
+SMALL = WalSettings(journal_file_bytes=1 << 20, reserve_bytes=4096)
+
+
+class Restored(NamedTuple):
+    """`records`: the values of each partition by offset. `offsets`: by group, topic and partition."""
+
+    image: MetadataImage
+    records: dict[bytes, dict[int, bytes]]
+    starts: dict[bytes, int]
+    offsets: dict[tuple[str, str, int], int]
+
+
+def restored(archive, manifest=None):
+    files, config = MemoryFileSystem(Random(0)), NodeConfig(1, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
+    with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
+        store.access.ranges = True
+        restore(archive, manifest or archive.newest(), store, config, "cd" * 16)
+    with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
+        found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {})
+        for group, log in store.groups.items():
+            if group == META_GROUP:
+                continue
+            found.records[group], found.starts[group] = {}, 0
+            if log.applied_state is None:
+                continue
+            own, observed = split_state(log.applied_state.data)
+            if log.topic == GROUPS_TOPIC:
+                groups = GroupsState()
+                groups.restore(observed)
+                assert not any(entry.pending for entry in groups.entries.values())
+                for name, entry in groups.entries.items():
+                    found.offsets.update({(name, topic, number): one.offset for topic, number, one in entry.all_offsets()})
+            else:
+                state = decode_state(own)
+                start = found.starts[group] = state.log_start_offset
+                payloads = [*_blocks(archive.bucket, state.tier.spans, start, state.tier.local_start_offset), *_payloads(log)]
+                found.records[group] = {offset: value for offset, value in _committed(payloads) if offset >= start}
+                assert not state.transactions.open
+    return found
+
+
+def _blocks(bucket, spans, start, end):
+    for span in spans:
+        if span.end_offset > start and span.first_offset < end:
+            data = check_bytes(span, bucket.get(span.name, span.position, span.position + span.length))
+            yield from _blocks(bucket, unpack_index(data), start, end) if span.level else (data[: span.size_bytes],)
+
+
+def _payloads(log):
+    index = log.first_index
+    while index <= log.last_index:
+        job = log.read_job(index, 1 << 20)
+        job.run()
+        index = job.entries[-1].index + 1
+        yield from (one.payload() for one in job.entries if one.kind == EntryKind.DATA and one.size)
+
+
+def _committed(payloads):
+    pending = {}
+    for payload in payloads:
+        position = 0
+        for offset, _, attributes, _, _, producer_id, _, _ in stored_batches((payload,)):
+            end = position + 12 + int.from_bytes(payload[position + 8 : position + 12])
+            batch, position = payload[position:end], end
+            if attributes & CONTROL_BIT:
+                records = pending.pop(producer_id, [])
+                yield from records if records and markers_of((batch,))[offset].commit else ()
+            elif attributes & TRANSACTIONAL_BIT:
+                pending.setdefault(producer_id, []).extend((one.offset, one.value) for one in read_batch(batch))
+            else:
+                yield from ((one.offset, one.value) for one in read_batch(batch))

@@ -1,0 +1,119 @@
+"""An exactly-once job for whole nodes. Each transaction writes its number to all partitions of a topic, and commits it as a group's offset."""
+
+from functools import partial
+
+from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
+from broker.metadata.operations.operations import NewTopic
+from broker.protocol._generated.end_txn import EndTxnRequest
+from broker.protocol._generated.find_coordinator import FindCoordinatorRequest
+from broker.protocol._generated.init_producer_id import InitProducerIdRequest
+from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from broker.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
+from broker.records.batch import TRANSACTIONAL_BIT
+from broker.records.builder import build_batch
+from broker.records.reader import Record
+from tests.simulation.invariants import Broken
+from tests.simulation.queues.wire import Wire
+from tests.simulation.scheduler import SECOND_US
+from tests.simulation.whole.process import WALL_MS
+
+LEDGER, GROUP, PARTITIONS = "ledger", "job", 3
+
+
+class LedgerJob:
+    """`committed`: the wall time of each confirmed commit. `asked`: the transactions whose commit was requested. After any error it starts again."""
+
+    def __init__(self, cluster, number):
+        self.cluster, self.number, self.name = cluster, number, f"job-{number}"
+        self.committed, self.asked, self.count, self.stopped = {}, set(), 0, False
+        self._wires, self._resting = {}, None
+        self._prepare()
+
+    def _prepare(self):
+        cluster = self.cluster
+        serving = [process for process in cluster.nodes.values() if process.serving]
+        if serving and {LEDGER, GROUPS_TOPIC, TRANSACTIONS_TOPIC} <= serving[0].image.topics.keys():
+            self._topics = serving[0].image.topics
+            self._send(self._requests(), None)
+            return
+        cluster.administrator.ask(lambda one: one.node.base.controller.create_topics([NewTopic(LEDGER, PARTITIONS, 3)], 5_000, False), lambda _: None)
+        for key_type in (0, 1) if serving else ():
+            Wire(serving[0]).send(FindCoordinatorRequest(key_type=key_type, coordinator_keys=[GROUP]), lambda _: None)
+        cluster.scheduler.at(SECOND_US // 2, self._prepare)
+
+    def _requests(self):
+        """Yields (topic, partition, request) for the leader of that partition, and receives the response."""
+        scheduler, topic_id = self.cluster.scheduler, self._topics[LEDGER].topic_id
+        own = yield TRANSACTIONS_TOPIC, 0, InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=60_000)
+        while not own.error_code:
+            self.count += 1
+            producer = {"transactional_id": self.name, "producer_id": own.producer_id, "producer_epoch": own.producer_epoch}
+            record = Record(0, WALL_MS + scheduler.now_us // 1000, None, b"%d:%d" % (self.number, self.count))
+            for partition in range(PARTITIONS):
+                batch = build_batch([record], producer=(own.producer_id, own.producer_epoch, 0), attributes=TRANSACTIONAL_BIT)
+                data = TopicProduceData(topic_id=topic_id, partition_data=[PartitionProduceData(index=partition, records=batch)])
+                answer = yield LEDGER, partition, ProduceRequest(transactional_id=self.name, acks=-1, timeout_ms=2_000, topic_data=[data])
+                if answer.responses[0].partition_responses[0].error_code:
+                    return
+            offset = TxnOffsetCommitRequestPartition(partition_index=self.number, committed_offset=self.count)
+            offsets = [TxnOffsetCommitRequestTopic(topic_id=topic_id, partitions=[offset])]
+            answer = yield GROUPS_TOPIC, 0, TxnOffsetCommitRequest(**producer, group_id=GROUP, topics=offsets)
+            if answer.topics[0].partitions[0].error_code:
+                return
+            if commit := self.cluster.random.random() < 0.8:
+                self.asked.add(self.count)
+            own = yield TRANSACTIONS_TOPIC, 0, EndTxnRequest(**producer, committed=commit)
+            if commit and not own.error_code:
+                self.committed[self.count] = WALL_MS + scheduler.now_us // 1000
+
+    def _send(self, requests, answer):
+        cluster, scheduler, waiting = self.cluster, self.cluster.scheduler, True
+        if self.stopped:
+            return
+        step = next(requests, None) if answer is None else _resume(requests, answer)
+        process = cluster.leader_for_clients(self._topics[step[0]].partitions[step[1]].group_id) if step else None
+        if process is None or not process.serving:
+            scheduler.at(100_000, lambda: self._send(self._requests(), None))
+            return
+
+        def go_on(response):
+            self._send(requests if response else self._requests(), response)
+
+        def ended(response):
+            nonlocal waiting
+            if waiting:
+                waiting = False
+                if response is None:
+                    self._wires.pop(process.id).close()
+                if step[0] == GROUPS_TOPIC and cluster.random.random() < 0.7:
+                    self._resting = partial(go_on, response)
+                    scheduler.at(2 * SECOND_US, self.wake)
+                else:
+                    scheduler.at(cluster.random.randrange(100, 2_000), partial(go_on, response))
+
+        if process.id not in self._wires or self._wires[process.id].clock is not process.clock:
+            self._wires[process.id] = Wire(process)
+        self._wires[process.id].send(step[2], ended)
+        scheduler.at(3 * SECOND_US, lambda: ended(None))
+
+    def wake(self):
+        """Most transactions rest before their end, so that it can be aimed at a backup."""
+        go_on, self._resting = self._resting, None
+        if go_on is not None:
+            self.cluster.scheduler.at(self.cluster.random.randrange(1, 15_000), go_on)
+
+    def check(self, partitions, offset, manifest):
+        """`partitions`: the committed values of each one in a restored cluster. `offset`: the group's."""
+        start = b"%d:" % self.number
+        first, *others = ([int(value.removeprefix(start)) for value in values if value.startswith(start)] for values in partitions)
+        if any(one != first for one in others) or offset != max(first, default=None) or not self.asked.issuperset(first):
+            raise Broken(f"Torn: {self.name} has {[one[-3:] for one in (first, *others)]} and offset {offset} in backup {manifest.number}")
+        if lost := {count for count, time_ms in self.committed.items() if time_ms < manifest.time_ms} - set(first):
+            raise Broken(f"LostRecord: transactions {lost} of {self.name} are not in backup {manifest.number}")
+
+
+def _resume(requests, answer):
+    try:
+        return requests.send(answer)
+    except StopIteration:
+        return None
