@@ -33,7 +33,7 @@ class BearerTokens:
         async with self._lock:
             if loop.time() >= self._until_s:
                 try:
-                    grant = await asyncio.to_thread(self._request)
+                    grant = await asyncio.to_thread(request_grant, self._access)
                 except (OSError, ValueError, msgspec.DecodeError) as error:
                     self._problem = f"the issuer gives no token: {error}; check sasl.oauthbearer.token.endpoint.url, the client id and its secret"
                     self._until_s = loop.time() + RETRY_S
@@ -48,13 +48,12 @@ class BearerTokens:
         """The issuer may have revoked the token, or changed its keys."""
         self._until_s = min(self._until_s, asyncio.get_running_loop().time() + RETRY_S)
 
-    def _request(self) -> _Grant:
-        from broker.io.download import download
 
-        access = self._access
-        form = {"grant_type": "client_credentials"} | ({"scope": access.scope} if access.scope else {})
-        login = b64encode(f"{access.user}:{access.password}".encode()).decode()
-        body = download(
-            access.token_url, form=urlencode(form).encode(), headers=[("Authorization", f"Basic {login}"), ("Accept", "application/json")]
-        )
-        return msgspec.json.decode(body, type=_Grant, strict=False)  # some issuers send expires_in as text
+def request_grant(access: SourceAccess) -> _Grant:
+    """Blocks. Raises OSError, ValueError or msgspec.DecodeError."""
+    from broker.io.download import download
+
+    form = {"grant_type": "client_credentials"} | ({"scope": access.scope} if access.scope else {})
+    login = b64encode(f"{access.user}:{access.password}".encode()).decode()
+    body = download(access.token_url, form=urlencode(form).encode(), headers=[("Authorization", f"Basic {login}"), ("Accept", "application/json")])
+    return msgspec.json.decode(body, type=_Grant, strict=False)  # some issuers send expires_in as text

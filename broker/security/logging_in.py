@@ -19,6 +19,7 @@ class Login:
     password: str = field(repr=False)
     mechanism: str = SHA_512
     delegated: bool = False
+    extensions: tuple[str, ...] = ()
 
 
 class ScramClient:
@@ -65,4 +66,4 @@ def plain_token(login: Login) -> bytes:
 
 def bearer_message(login: Login, extensions: Iterable[str] = ()) -> bytes:
     """`extensions`: each as "name=value"."""
-    return "\x01".join(("n,,", f"auth=Bearer {login.password}", *extensions, "\x01")).encode()
+    return "\x01".join(("n,,", f"auth=Bearer {login.password}", *login.extensions, *extensions, "\x01")).encode()

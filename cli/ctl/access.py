@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from broker.security.credentials import MECHANISMS, OAUTHBEARER
+from broker.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
 from cli.ctl.exits import reading, usage
 from client.login import Access, Login
 from client.values.lines import read_lines
@@ -26,13 +26,35 @@ SYSTEM = "system"
 
 
 def access_of(
-    user: str | None = None, sasl_mechanism: str | None = "SCRAM-SHA-512", tls_ca: str | None = None, tls_cert: str | None = None
+    user: str | None = None,
+    sasl_mechanism: str | None = None,
+    tls_ca: str | None = None,
+    tls_cert: str | None = None,
+    client_file: str | None = None,
 ) -> Access:
-    """From the flags of a command. Asks for the password if it is not in the environment."""
-    login = _login(user, bare(sasl_mechanism or "").upper().replace("_", "-"))
+    """From the flags of a command. Asks for the password if it is not in the environment. `client_file`: --command-config."""
+    return Access(login_of(user, sasl_mechanism, client_file), tls_of(tls_ca, tls_cert, client_file))
+
+
+def login_of(user: str | None, sasl_mechanism: str | None, client_file: str | None) -> Login | None:
+    """--user has precedence over the file, and the file over tokens in the environment."""
+    if client_file and not user:
+        from cli.ctl.command_config import CommandConfig
+
+        if login := CommandConfig(client_file).login():
+            return login
+    return _login(user, bare(SHA_512 if sasl_mechanism is None else sasl_mechanism).upper().replace("_", "-"))
+
+
+def tls_of(tls_ca: str | None, tls_cert: str | None, client_file: str | None) -> ssl.SSLContext | None:
+    """--tls-ca has precedence over the file."""
     if tls_cert and not tls_ca:
         raise usage("--tls-cert needs --tls-ca: the certificates that the brokers must have")
-    return Access(login, _tls(tls_ca, tls_cert) if tls_ca else None)
+    if client_file and not tls_ca:
+        from cli.ctl.command_config import CommandConfig
+
+        return CommandConfig(client_file).tls()
+    return _tls(tls_ca, tls_cert) if tls_ca else None
 
 
 def _login(user: str | None, mechanism: str) -> Login | None:

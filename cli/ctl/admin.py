@@ -14,7 +14,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, NamedTuple
 
 from admin_api import local_token
-from cli.ctl.contexts import addresses_of, path_of
+from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
 from client.values.secret import read_token
 
@@ -48,20 +48,21 @@ class Look(NamedTuple):
 class Admin:
     """`addresses`: host:port,host:port. `token`: needed for changes, unless the local token of the node can be read.
 
-    With https:// before an address, all nodes are asked with TLS. `access`, the flags `user`, `tls_ca` and `tls_cert`, is used only then.
+    With https:// before an address, all nodes are asked with TLS. `access`, the flags for login and TLS, is used only then.
     """
 
     def __init__(self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}) -> None:
-        given = addresses_of(addresses, "admin")
+        given = http_addresses(addresses, "admin")
         self._nodes = [(one.host, one.port) for one in given]
         self._paths = dict.fromkeys(self._nodes, path_of(addresses))
         self._tls = None
         self._basic = ""
         if any(one.tls for one in given):
-            from cli.ctl.access import SYSTEM, access_of
+            from cli.ctl.access import SYSTEM, login_of, tls_of
 
-            self._tls = access_of(tls_ca=access.get("tls_ca") or SYSTEM, tls_cert=access.get("tls_cert")).tls
-            login = None if token else access_of(access.get("user")).login
+            tls_ca, tls_cert, file = access.get("tls_ca"), access.get("tls_cert"), access.get("client_file")
+            self._tls = (None if tls_ca or tls_cert else tls_of(None, None, file)) or tls_of(tls_ca or SYSTEM, tls_cert, None)
+            login = None if token else login_of(access.get("user"), None, file)
             if login is not None and not login.user:  # a bearer token
                 token = login.password
             elif login is not None and not login.delegated:

@@ -40,9 +40,13 @@ class _Properties:
         return "\n".join(filter(None, (*map(self.get, texts), *stores)))
 
 
+def read_values(path: Path) -> dict[str, str]:
+    return {name: found.value.strip() for name, found in parse_properties(read_text_file(path, latin1=True)).items()}
+
+
 def read_access(path: Path) -> tuple[SourceAccess, list[str]]:
     """Also returns the names that have no effect. Raises ValueError, without any secret, or OSError."""
-    values = {name: found.value.strip() for name, found in parse_properties(read_text_file(path, latin1=True)).items()}
+    values = read_values(path)
     properties = _Properties(values)
     if "security.protocol" not in values and any(name.startswith(_SECURITY) for name in values):
         raise ValueError(f"it has settings for TLS or a login, but no security.protocol; add one of {', '.join(PROTOCOLS)}")
@@ -76,7 +80,7 @@ def _with_login(access: SourceAccess, properties: _Properties) -> SourceAccess:
     mechanism = (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms")).upper()
     _, options = read_entry(properties.get("sasl.jaas.config"))
     if mechanism not in MECHANISMS or options.get("tokenauth", "").lower() == "true":
-        raise ValueError(f"sasl.mechanism must be one of {', '.join(MECHANISMS)}; give the mirror a user with a password, or a certificate")
+        raise ValueError(f"sasl.mechanism must be one of {', '.join(MECHANISMS)}; use a user with a password, or a certificate")
     if mechanism == "OAUTHBEARER":
         return _with_client_credentials(access, properties, options)
     user, password = (options.get(name) or properties.get(f"sasl.{name}") for name in ("username", "password"))

@@ -100,6 +100,10 @@ TlsCaFlag = Annotated[
 TlsCertFlag = Annotated[
     str | None, typer.Option("--tls-cert", envvar="CHRONIKCTL_TLS_CERT", help="File with a certificate of the client and its private key.")
 ]
+_CLIENT_FILE_HELP = "A client's properties with TLS and login, as for Kafka's tools. --user and --tls-ca take precedence."
+ClientFileFlag = Annotated[str | None, typer.Option("--command-config", envvar="CHRONIKCTL_COMMAND_CONFIG", metavar="FILE", help=_CLIENT_FILE_HELP)]
+ClusterFileFlag = Annotated[str | None, typer.Option("--cluster-config", envvar="CHRONIKCTL_COMMAND_CONFIG", metavar="FILE", help=_CLIENT_FILE_HELP)]
+"""For commands whose --command-config is that of another cluster."""
 ContextFlag = Annotated[str | None, typer.Option("--context", envvar="CHRONIKCTL_CONTEXT", help="Use the addresses and the login of this context.")]
 WatchFlag = Annotated[bool, typer.Option("--watch", "-w", help="Repeat every two seconds until Ctrl-C.")]
 FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, json or yaml.")]
@@ -134,15 +138,15 @@ class Session:
 
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
-        from cli.ctl.access import access_of
         from client.client import Client
 
         servers = addresses_of(self._servers, "servers")
-        if any(one.tls for one in servers) and not self._access.get("tls_ca"):
+        access = self.access()
+        if any(one.tls for one in servers) and access.tls is None:
             raise usage("--bootstrap-server asks for TLS; add --tls-ca with a file of trusted certificates, or --tls-ca system")
-        if any(one.scheme.startswith("sasl_") for one in servers) and not self._access.get("user"):
+        if any(one.scheme.startswith("sasl_") for one in servers) and access.login is None:
             raise usage("--bootstrap-server asks for a login; add --user")
-        return Client([(one.host, one.port) for one in servers], self.timeout_s, access=access_of(**self._access))
+        return Client([(one.host, one.port) for one in servers], self.timeout_s, access=access)
 
     def access(self) -> Access:
         """Login and TLS for Kafka connections. May ask for a password."""
@@ -191,11 +195,12 @@ _ACCESS = (
     _parameter("sasl_mechanism", MechanismFlag, None),
     _parameter("tls_ca", TlsCaFlag, None),
     _parameter("tls_cert", TlsCertFlag, None),
+    _parameter("client_file", ClientFileFlag, None),
 )
 KAFKA = (_parameter("servers", ServersFlag, None), *_ACCESS, *_COMMON)
 """Flags of commands that speak the Kafka protocol."""
 _ADMIN = (_parameter("admin", AdminFlag, None), _parameter("token", TokenFlag, None))
-_HTTPS = tuple(one for one in _ACCESS if one.name in ("user", "tls_ca", "tls_cert"))
+_HTTPS = tuple(one for one in _ACCESS if one.name != "sasl_mechanism")
 BOTH = (KAFKA[0], *_ACCESS, *_ADMIN, *_COMMON)
 """Flags of commands that speak the Kafka protocol, and show more of Chronik clusters."""
 ADMIN = (*_ADMIN, *_HTTPS, *_COMMON)
@@ -219,6 +224,10 @@ ADMIN_CHANGE = (
 
 def session_of(flags: Mapping[str, Any]) -> Session:
     """From the common flags of a command; None: not given. Raises CommandError."""
+    if flags.get("client_file") and flags.get("servers", "") is None and not flags.get("context"):
+        from cli.ctl.command_config import CommandConfig
+
+        flags = {**flags, "servers": CommandConfig(flags["client_file"]).servers or None}
     given = with_context(flags)
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
     return Session(**given, access=access)
@@ -243,6 +252,8 @@ def command(
             raise typer.Exit(repeat(once) if watch else once())
 
         parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]
+        if any(parameter.name == "command_config" for parameter in own):
+            parameters = [one.replace(annotation=ClusterFileFlag) if one.name == "client_file" else one for one in parameters]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__doc__ = function.__doc__

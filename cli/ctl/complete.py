@@ -26,7 +26,8 @@ def groups(context: typer.Context, incomplete: str) -> list[str]:
 def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
     """Nothing if the cluster does not respond: an error message would end up in the command line."""
     try:
-        flags = with_context({name: context.params.get(name) for name in ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert")})
+        names = ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert", "client_file")
+        flags = with_context({name: context.params.get(name) for name in names})
         from cli.ctl.access import PASSWORD  # slow to import
 
         if flags.get("user") and PASSWORD not in os.environ:

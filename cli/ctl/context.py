@@ -31,6 +31,7 @@ def set_context(
     tls_ca: Annotated[str | None, typer.Option("--tls-ca", help="File of trusted certificates, or system.")] = None,
     tls_cert: Annotated[str | None, typer.Option("--tls-cert", help="File with certificate and key of the client.")] = None,
     registry: Annotated[str | None, typer.Option("--registry", help="Addresses of the schema registry.")] = None,
+    client_file: Annotated[str | None, typer.Option("--command-config", help="File with a client's properties for TLS and login.")] = None,
 ) -> Answer:
     """Create or change a context.
 
@@ -46,7 +47,9 @@ def set_context(
         token = token and read_token(token)
     with reading("--tls-ca or --tls-cert"):
         files = [os.path.abspath(read_path(file)) if file and file != "system" else file for file in (tls_ca, tls_cert)]
-    given = dict(zip(FIELDS, (servers, admin, token, user, sasl_mechanism, *files, registry), strict=True))
+    with reading("--command-config"):
+        client_file = client_file and os.path.abspath(read_path(client_file))
+    given = dict(zip(FIELDS, (servers, admin, token, user, sasl_mechanism, *files, registry, client_file), strict=True))
     merged = contexts.named.get(name, {}) | {key: value for key, value in given.items() if value is not None}
     if not any(map(merged.get, ("servers", "admin", "registry"))):
         raise usage("a context needs an address; add --bootstrap-server, --admin or --registry")

@@ -15,7 +15,7 @@ from client.values.address import Address, read_addresses, split_list
 from client.values.path import read_path
 from client.values.text import bare, quoted, read_text_file
 
-FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert", "registry")
+FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert", "registry", "client_file")
 """Names of the common flags that a context can hold."""
 _URL_WITH_PATH = re.compile(r"(?P<origin>https?://[^/]+?)(?P<port>:\d+)?(?P<path>(?:/[\w.~%:+-]+)+)/?", re.ASCII | re.IGNORECASE)
 ADDRESS_FLAGS = {"servers": "--bootstrap-server", "admin": "--admin", "registry": "--registry"}
@@ -77,7 +77,7 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
             raise usage(f"{flag} {given[key]} is not an address of context {name}; give only one of the two, and check the variables CHRONIKCTL_*")
     if (
         "servers" in given
-        and not (stored | given).get("tls_ca")
+        and not any(map((stored | given).get, ("tls_ca", "client_file")))
         and "servers" in stored
         and any(one.tls for one in addresses_of(stored["servers"], "servers"))
     ):
@@ -98,6 +98,12 @@ def addresses_of(text: str, key: str) -> list[Address]:
         if key == "admin" and any(one.scheme not in ("", "http", "https") for one in found):
             raise ValueError("the admin port speaks HTTP; write host:port, or https://host:port for TLS")
     return found
+
+
+def http_addresses(text: str, key: str) -> list[Address]:
+    """For the admin API or a registry. https://host stands for their usual port, and then for 443, where a proxy or a service would listen."""
+    proxies = [f"{url[1]}:443" for item in split_list(text) if (url := re.fullmatch(r"(?i)(https://(?:[\w.-]+|\[.+\]))/?", item))]
+    return addresses_of(text, key) + (addresses_of(",".join(proxies), key) if proxies else [])
 
 
 def _without_path(item: str) -> str:

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from cli.ctl.contexts import addresses_of, path_of
+from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit
 from client.login import Access
 from client.values.address import Address
@@ -26,7 +26,7 @@ class Registry:
 
     def __init__(self, addresses: str, timeout_s: float, access: Access) -> None:
         self.parser = Parser(lambda subject, version: self._schema("subjects", subject, "versions", version, deleted=True))
-        self._addresses = addresses_of(addresses, "registry")
+        self._addresses = http_addresses(addresses, "registry")
         self._path = path_of(addresses)
         self._timeout_s = timeout_s
         self._tls = access.tls
