@@ -145,7 +145,7 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
-    """An issuer of bearer tokens. A token needs `name` as its `iss`, and one of `audiences`, if any. `ca_file`: authorities for `jwks_url`."""
+    """An issuer of bearer tokens. A token needs `name` as its `iss` and one of `audiences`, unless empty. `ca_file`: authorities for `jwks_url`."""
 
     jwks_url: str
     name: str
@@ -157,6 +157,10 @@ class Issuer:
     backoff_ms: int = 100
     backoff_ms_max: int = 10_000
     ca_password: str = field(default="", repr=False)
+
+    @property
+    def label(self) -> str:
+        return self.name or self.jwks_url
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,19 +82,19 @@ class BearerVerifier:
             keys = await asyncio.wrap_future(result)
         except (OSError, ValueError) as error:
             effect = "the last keys stay in use" if self._keys else "nobody can log in with a token"
-            self._troubles.report(NO_KEYS, f"the keys of token issuer {issuer.name} cannot be loaded, so {effect}", issuer.jwks_url)
+            self._troubles.report(NO_KEYS, f"the keys of token issuer {issuer.label} cannot be loaded, so {effect}", issuer.jwks_url)
             if str(error) != self._problem:
-                log.warning("cannot load the keys of token issuer %s, so %s: %s", issuer.name, effect, error)
+                log.warning("cannot load the keys of token issuer %s, so %s: %s", issuer.label, effect, error)
             self._problem = str(error)
         else:
             if keys:
                 self._troubles.clear(NO_KEYS, issuer.jwks_url)
             else:
-                self._troubles.report(NO_KEYS, f"token issuer {issuer.name} has no usable keys, so nobody can log in with a token", issuer.jwks_url)
+                self._troubles.report(NO_KEYS, f"token issuer {issuer.label} has no usable keys, so nobody can log in with a token", issuer.jwks_url)
             if keys != self._keys:
                 self._pause_ms = issuer.backoff_ms
             if keys != self._keys or self._problem:
-                log.log(logging.INFO if keys else logging.WARNING, "usable keys of token issuer %s: %d", issuer.name, len(keys))
+                log.log(logging.INFO if keys else logging.WARNING, "usable keys of token issuer %s: %d", issuer.label, len(keys))
             self._keys, self._problem = keys, ""
             self._stale_s = loop.time() + issuer.refresh_ms / 1000
         finally:

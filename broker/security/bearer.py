@@ -15,6 +15,7 @@ from broker.security.mechanism import Identity, LoginError
 
 TOKEN_CHARACTERS_MAX = 64 * 1024
 KEYS_MAX = 1_000
+_TRIED_KEYS_MAX = 10
 RSA_BITS_MIN = 2048
 LIFETIME_MS_MAX = 365 * 86_400_000
 """Clients convert the lifetime of a session to nanoseconds, which must not overflow."""
@@ -25,6 +26,8 @@ _ALGORITHMS = {
 }
 """By type of key. A published key cannot be a shared secret, so there is no HS256."""
 _PUBLIC_FIELDS = ("kty", "n", "e", "crv", "x", "y")
+_TRIMMED = "".join(map(chr, range(33)))
+"""Kafka removes these around the name of the user."""
 _INVALID = (jwt.PyJWTError, ValueError, TypeError, KeyError, OverflowError, RecursionError)
 
 
@@ -62,19 +65,13 @@ def check_token(token: str, issuer: Issuer, keys: Sequence[SigningKey], now_ms: 
     if len(token) > TOKEN_CHARACTERS_MAX:
         raise LoginError(f"the token has more than {TOKEN_CHARACTERS_MAX} characters")
     try:
-        key = _key_for(jwt.get_unverified_header(token), keys)
-        claims = jwt.decode(
-            token,
-            key.public_key,
-            algorithms=key.algorithms,
-            audience=issuer.audiences,
-            issuer=issuer.name,
-            leeway=issuer.skew_s,
-            options={"require": ["exp", "iat", issuer.user_claim], "verify_aud": bool(issuer.audiences)},
-        )
+        claims = _claims(token, issuer, _keys_for(jwt.get_unverified_header(token), keys))
+        _check_times(claims)
         left_ms = int(claims["exp"]) * 1000 - now_ms
-    except jwt.InvalidSignatureError:
-        raise UnknownKeyError("the token has a wrong signature") from None
+    except jwt.ExpiredSignatureError:
+        raise LoginError("the token has expired; if it is new, compare the clocks of this node and the issuer") from None
+    except jwt.ImmatureSignatureError:
+        raise LoginError("the token is not valid yet (nbf); compare the clocks of this node and the issuer") from None
     except jwt.InvalidIssuerError:
         raise _unexpected(token, "iss", issuer.name) from None
     except jwt.InvalidAudienceError:
@@ -82,11 +79,34 @@ def check_token(token: str, issuer: Issuer, keys: Sequence[SigningKey], now_ms: 
     except _INVALID as error:
         raise LoginError(f"the token is not valid: {str(error)[:100]!r}") from None
     user = claims[issuer.user_claim]
-    if not isinstance(user, str) or user.strip() in ("", ANONYMOUS, EVERYTHING) or len(user) > NAME_CHARACTERS_MAX or not user.isprintable():
+    user = user.strip(_TRIMMED) if isinstance(user, str) else ""
+    if user.strip() in ("", ANONYMOUS, EVERYTHING) or len(user) > NAME_CHARACTERS_MAX or not user.isprintable():
         raise LoginError(f"the token's claim {issuer.user_claim} is no possible name of a user")
     if left_ms <= 0:
         left_ms = max(1, left_ms + issuer.skew_s * 1000)
     return Identity(user, "issuer", min(left_ms, LIFETIME_MS_MAX))
+
+
+def _claims(token: str, issuer: Issuer, keys: Sequence[SigningKey]) -> dict[str, Any]:
+    """A token without `kid` may fit several keys. As in Kafka, `iat` may be in the future."""
+    for key in keys:
+        with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
+            return jwt.decode(
+                token,
+                key.public_key,
+                algorithms=key.algorithms,
+                audience=issuer.audiences,
+                issuer=issuer.name or None,
+                leeway=issuer.skew_s,
+                options={"require": ["exp", "iat", issuer.user_claim], "verify_aud": bool(issuer.audiences), "verify_iat": False},
+            )
+    raise UnknownKeyError("the token has a wrong signature")
+
+
+def _check_times(claims: dict[str, Any]) -> None:
+    for name in ("exp", "iat", "nbf"):
+        if name in claims and not (type(claims[name]) in (int, float) and 0 <= claims[name] <= claims["exp"]):
+            raise LoginError(f"the token's {name} is not a number of seconds up to its exp")
 
 
 def _unexpected(token: str, claim: str, expected: str) -> LoginError:
@@ -95,11 +115,13 @@ def _unexpected(token: str, claim: str, expected: str) -> LoginError:
     return LoginError(f"the token's {claim} is {found!r:.150}, but this node expects {expected}")
 
 
-def _key_for(header: dict[str, Any], keys: Sequence[SigningKey]) -> SigningKey:
+def _keys_for(header: dict[str, Any], keys: Sequence[SigningKey]) -> list[SigningKey]:
     algorithm = header.get("alg")
     if not any(algorithm in names for names in _ALGORITHMS.values()):
         raise LoginError("the token is not signed with a private key")
+    if "crit" in header:
+        raise LoginError("the token has critical extensions (crit), which are not implemented")
     fitting = [key for key in keys if algorithm in key.algorithms and header.get("kid") in (None, key.key_id)]
     if not fitting:
         raise UnknownKeyError("the issuer has no key with the token's kid and alg")
-    return fitting[0]
+    return fitting[:_TRIED_KEYS_MAX]

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 _STANDARD_MODULES = ("org.apache.kafka.common.security.", "com.sun.security.auth.module.Krb5LoginModule")
 _WORD = r"""(?:"(?:[^"\\\n]|\\.)*+"|'(?:[^'\\\n]|\\.)*+'|[\w.$@*-]++)"""
-_COMMENT = re.compile(rf"({_WORD})|(?://|(?<!\S)/(?!\*))[^\n]*|/\*[\s\S]*?\*/")
+_COMMENT = re.compile(rf"({_WORD})|(?://|(?<!\S)/(?!\*))[^\n]*|/\*[\s\S]*?\*/|\\(?=\s)")
+"""Also the backslash of a continued line that YAML has folded."""
 _OPTION = re.compile(rf"\s*({_WORD})\s*=\s*({_WORD})")
 _ENTRY = re.compile(rf"\s*(?P<module>[\w.$]+)\s+(?i:required|requisite|sufficient|optional)\b(?P<options>(?:{_OPTION.pattern})*+)\s*;\s*")
 _SECTION = re.compile(rf"(?P<name>{_WORD})\s*\{{(?P<entries>(?:{_ENTRY.pattern})*+)\s*\}}\s*;\s*")

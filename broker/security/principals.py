@@ -9,6 +9,8 @@ import re
 from functools import cache, partial
 from typing import NamedTuple
 
+from broker.security.java_patterns import compile_java
+
 _KEYWORDS = {
     "2.5.4.3": "CN",
     "2.5.4.6": "C",
@@ -96,11 +98,9 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
 
 def _compile(pattern: str) -> re.Pattern[str]:
     try:
-        if re.search(r"\[[^\]]*(\[|&&)", re.sub(r"\\.", "", pattern)):
-            raise re.error("classes of characters cannot be combined")  # Python would take them literally
-        return re.compile(re.sub(r"\(\?<(?=\w)", "(?P<", pattern), re.ASCII)
+        return compile_java(pattern)
     except re.error as error:
-        raise ValueError(f"ssl.principal.mapping.rules has the pattern {pattern!r}: {error}; write it as Python's module re reads it") from None
+        raise ValueError(f"ssl.principal.mapping.rules has the pattern {pattern!r}: {error.msg}; correct it, or write it more simply") from None
 
 
 def _expand(template: str, match: re.Match[str]) -> str:

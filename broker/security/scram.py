@@ -76,9 +76,17 @@ class ScramExchange:
             raise LoginError("the proof is not valid") from None
         right = is_proof(self._mechanism, self.credential, proof, messages)
         if not (right and self._exists):
-            raise LoginError("wrong password" if self._exists else "unknown user")
+            raise LoginError(self._why_wrong())
         self.complete = True
         return f"v={b64encode(mac(self._mechanism, self.credential.server_key, messages)).decode()}"
+
+    def _why_wrong(self) -> str:
+        """An unknown name is not logged, because it may be a password in the wrong field."""
+        if self.with_token:
+            return "wrong password of a delegation token" if self._exists else "unknown or expired delegation token"
+        if self._exists:
+            return f"wrong password of {self.user!r}"
+        return f"{self.user!r} has no password for {self._mechanism}" if self.user in self._users else "unknown user"
 
 
 def parse_plain(token: bytes) -> tuple[str, str]:

@@ -94,7 +94,7 @@ class Authentication:
             for connection in list(self._listener.connections):
                 session = connection.session
                 if session is not None and session.source == "cluster" and session.user and session.user not in new.users:
-                    connection.close()
+                    self._close(connection, f"user {session.user!r} was deleted")
         if old.tokens is not new.tokens:
             self._follow_tokens(list(self._listener.connections), new)
 
@@ -107,9 +107,11 @@ class Authentication:
             token = image.tokens.get(session.token_id)
             left_ms = 0 if token is None else token.expiry_ms - self._broker.wall_time_ms()
             if left_ms <= 0:
-                connection.close()
+                self._close(connection, f"the delegation token of {session.user!r} has expired or was deleted")
             else:
-                session.end_ms = min(session.end_ms, self._broker.clock.now_ms() + left_ms)
+                end_ms = self._broker.clock.now_ms() + left_ms
+                if end_ms < session.end_ms:
+                    session.end_ms, session.ends_with = end_ms, "its token"
 
     def _switch(self, via: ListenerConfig, mechanisms: tuple[str, ...], connections: list[Connection]) -> None:
         """Logins have become required or optional on a listener."""
@@ -125,11 +127,11 @@ class Authentication:
             log.warning("%s send their bearer tokens in clear text; use TLS", clients)
         for connection in connections:
             if via.principal_rules:
-                connection.close()  # its user now comes from elsewhere
+                self._close(connection, f"its user now comes from {'a login' if mechanisms else 'its certificate'}")
             elif connection.session is None or not connection.session.user:
                 self._opened(connection)
                 if mechanisms and any(request.route.key in (ApiKey.FETCH, ApiKey.SHARE_FETCH) for request in connection.slots):
-                    connection.close()  # it would still get the next records
+                    self._close(connection, "a login is now required")  # it would still get the next records
 
     def _opened(self, connection: Connection) -> None:
         via = connection.via
@@ -146,10 +148,13 @@ class Authentication:
                 session.user, session.source = user_of(subject_of(certificate), via.principal_rules), "certificate"
             except ValueError as error:
                 self._count_failure(connection, "certificate", error)
-                self.warn(f"connection from {connection.peer} closed: {error}")
-                connection.close()
+                self._close(connection, str(error))
                 return
         self._let_in(connection)
+
+    def _close(self, connection: Connection, why: str) -> None:
+        self.warn(f"connection from {connection.peer} closed: {why}")
+        connection.close()
 
     def _let_in(self, connection: ClientConnection) -> None:
         connection.dispatch = self._dispatch
@@ -164,12 +169,16 @@ class Authentication:
         for connection in self._listener.connections:
             session = connection.session
             if session is not None and 0 < session.end_ms <= now_ms and not session.mechanism:
-                connection.dispatch = self._before_login
+                connection.dispatch = self._after_session
 
     # Requests that a connection may send
 
     def _before_login(self, connection: Connection, frame: Buffer) -> None:
         self._only(_BEFORE, connection, frame, "must log in first; set security.protocol=SASL_PLAINTEXT or SASL_SSL in the client")
+
+    def _after_session(self, connection: Connection, frame: Buffer) -> None:
+        session = connection.session or Session()
+        self._only(_BEFORE, connection, frame, f"the session of {session.user!r} has ended with {session.ends_with}, and it has not logged in again")
 
     def _during_login(self, connection: Connection, frame: Buffer) -> None:
         self._only(_DURING, connection, frame, "has not finished its login")
@@ -244,6 +253,7 @@ class Authentication:
         session.user, session.source, session.token_id = identity.user, identity.source, identity.token_id
         session.mechanism, session.exchange = "", None
         session.end_ms = self._broker.clock.now_ms() + lifetime_ms if lifetime_ms else 0
+        session.ends_with = "its token" if lifetime_ms == identity.lifetime_ms else "connections.max.reauth.ms"
         if lifetime_ms and not self._sweeping:
             self._sweeping = True
             self._broker.clock.call_later(SWEEP_MS, self._end_sessions)

@@ -15,6 +15,7 @@ JWKS_URL = "sasl.oauthbearer.jwks.endpoint.url"
 ISSUER = "sasl.oauthbearer.expected.issuer"
 AUDIENCE = "sasl.oauthbearer.expected.audience"
 ANY_AUDIENCE = "sasl.oauthbearer.allow.unverified.audience"
+ANY_ISSUER = "sasl.oauthbearer.allow.unverified.issuer"
 USER_CLAIM = "sasl.oauthbearer.sub.claim.name"
 VALIDATOR = "sasl.oauthbearer.jwt.validator.class"
 _NUMBERS = {
@@ -23,28 +24,30 @@ _NUMBERS = {
     "backoff_ms": "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
     "backoff_ms_max": "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
 }
-ISSUER_SETTINGS = (JWKS_URL, ISSUER, AUDIENCE, ANY_AUDIENCE, USER_CLAIM, VALIDATOR, *_NUMBERS.values())
+ISSUER_SETTINGS = (JWKS_URL, ISSUER, AUDIENCE, ANY_AUDIENCE, ANY_ISSUER, USER_CLAIM, VALIDATOR, *_NUMBERS.values())
 _BUILT_IN = re.compile(r"org\.apache\.kafka\.[\w.]+\.(Default|Broker)JwtValidator")
 
 
-def allows_any_audience(given: Mapping[str, str]) -> bool:
-    """An expected audience is always checked."""
-    return given.get(ANY_AUDIENCE, "").lower() == "true" and not given.get(AUDIENCE)
+def needed_settings(given: Mapping[str, str]) -> list[str]:
+    """An expected issuer or audience is checked even if it need not be."""
+    waivers = {JWKS_URL: "", ISSUER: ANY_ISSUER, AUDIENCE: ANY_AUDIENCE}
+    return [name for name, waiver in waivers.items() if given.get(name) or given.get(waiver, "").lower() != "true"]
 
 
 def issuer_of(given: Mapping[str, str], ca_file: str, warn: Callable[[str], None]) -> Issuer:
     """`ca_file`: unless `sasl.jaas.config` names one. Raises ValueError if tokens could not be checked completely."""
-    needed = (JWKS_URL, ISSUER) if allows_any_audience(given) else (JWKS_URL, ISSUER, AUDIENCE)
-    if missing := [name for name in needed if not items(given.get(name, ""))]:
+    if missing := [name for name in needed_settings(given) if not items(given.get(name, ""))]:
         raise ValueError(f"OAUTHBEARER checks signature, issuer and audience; set {', '.join(missing)} (docs/guides/logins.md)")
     if given.get(VALIDATOR) and not _BUILT_IN.fullmatch(given[VALIDATOR]):
         raise ValueError(f"{VALIDATOR} names a Java class, which cannot run here; remove the setting if you can do without it")
     _check_url(given[JWKS_URL], warn)
+    if not given.get(ISSUER):
+        warn(f"with {ANY_ISSUER}, the tokens of all issuers that share these keys log in, such as other tenants; set {ISSUER}")
     _, options = read_entry(given.get("sasl.jaas.config", ""))
     ca_file = options.get("ssl.truststore.location", ca_file)
     numbers = {field: _number(name, given[name]) for field, name in _NUMBERS.items() if given.get(name)}
     audiences, password = tuple(items(given.get(AUDIENCE, ""))), options.get("ssl.truststore.password", "")
-    return Issuer(given[JWKS_URL], given[ISSUER], audiences, given.get(USER_CLAIM) or "sub", ca_file, ca_password=password, **numbers)
+    return Issuer(given[JWKS_URL], given.get(ISSUER, ""), audiences, given.get(USER_CLAIM) or "sub", ca_file, ca_password=password, **numbers)
 
 
 def _check_url(url: str, warn: Callable[[str], None]) -> None:

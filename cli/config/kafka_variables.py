@@ -80,7 +80,7 @@ def _without_unit(name: str) -> str:
 
 def _value(settings: Settings, variable: str, text: str) -> str:
     if variable not in _IN_SECRETS:
-        return text.strip()
+        return re.sub(r"(?<!\\)\\\r?\n\s*", "", text).strip()  # the images write it into a properties file, where this continues a line
     path = SECRETS / bare(text)
     try:
         return read_text_file(path) if variable.endswith("CREDENTIALS") else str(path)

@@ -10,7 +10,7 @@ from pathlib import Path
 from broker.security.credentials import MECHANISMS, OAUTHBEARER
 from broker.security.jaas import login_in_file, users_in_file
 from broker.settings.endpoints import items
-from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, allows_any_audience, issuer_of
+from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, issuer_of, needed_settings
 from cli.config.settings import Settings
 from client.values.text import bare, read_text_file
 
@@ -31,9 +31,8 @@ def take_short_form(settings: Settings) -> None:
 def read_issuer(settings: Settings) -> None:
     """Set `settings.issuer`, after the listeners have been read."""
     given = {name: text for name, text in settings.kafka.items() if name in ISSUER_SETTINGS and text}
-    # The HTTP ports accept this issuer, so it must be no way around the audience of a listener.
-    any_audience = allows_any_audience(given) and not settings.listeners
-    needed = {JWKS_URL, ISSUER} if any_audience else {JWKS_URL, ISSUER, AUDIENCE}
+    # The HTTP ports accept this issuer, so it must be no way around the issuer or the audience of a listener.
+    needed = set(needed_settings({} if settings.listeners else given))
     if not needed & given.keys() or (settings.listeners and needed - given.keys()):  # a listener may have the rest
         return
     try:

@@ -75,11 +75,11 @@ class HttpAccess:
 
 
 async def _first(checks: Sequence[Callable[[], Awaitable[Identity]]]) -> str:
-    """The user of the first check that passes. One that could not decide counts more than those that refuse."""
+    """The user of the first check that passes. One that could not decide counts more than those that refuse, which all give their reason."""
     errors = []
     for check in checks:
         try:
             return (await check()).user
         except LoginError as error:
             errors.append(error)
-    raise next((one for one in errors if isinstance(one, LoginUnavailableError)), errors[-1])
+    raise next((one for one in errors if isinstance(one, LoginUnavailableError)), LoginError("; or ".join(dict.fromkeys(map(str, errors)))))

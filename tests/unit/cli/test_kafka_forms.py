@@ -15,10 +15,10 @@ from broker.io.key_stores import as_pem
 from broker.network.tls import Certificates
 from broker.node.parts.refused import Refused
 from broker.security.jaas import PLAIN_MODULE, users_in_file
-from broker.settings.issuers import ANY_AUDIENCE, AUDIENCE, ISSUER, JWKS_URL, issuer_of
+from broker.settings.issuers import ANY_AUDIENCE, ANY_ISSUER, AUDIENCE, ISSUER, JWKS_URL, issuer_of
 from cli.config import ConfigError, load, node_config
 from cli.config.providers import with_provided
-from cli.ctl.contexts import addresses_of, path_of
+from cli.ctl.contexts import addresses_of, http_addresses, path_of
 
 
 @pytest.mark.skipif(not shutil.which("keytool"), reason="needs Java")
@@ -65,6 +65,25 @@ def test_an_unusable_mechanism_closes_only_itself():
 def test_an_expected_audience_is_always_checked():
     given = {JWKS_URL: "file:///k", ISSUER: "me", ANY_AUDIENCE: "true"}
     assert [issuer_of(one, "", print).audiences for one in (given, given | {AUDIENCE: "a"})] == [(), ("a",)]
+
+
+def test_only_the_operator_can_waive_the_issuer():
+    given, warnings = {JWKS_URL: "file:///k", AUDIENCE: "a"}, []
+    with pytest.raises(ValueError, match=ISSUER):
+        issuer_of(given, "", print)
+    assert [issuer_of(given | {ANY_ISSUER: "true"} | more, "", warnings.append).name for more in ({}, {ISSUER: "me"})] == ["", "me"]
+    assert len(warnings) == 1
+
+
+def test_a_variable_may_continue_its_lines_as_in_the_file_that_images_write():
+    entry = f'{PLAIN_MODULE} required \\\n  user_a="x" \\ user_b="y \\ z";\n'
+    env = {"KAFKA_LISTENERS": "SASL_PLAINTEXT://:9092", "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN"}
+    (listener,) = load({"kafka_setup": True}, env | {"KAFKA_LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG": entry}, None).listeners
+    assert listener.plain_users == {"a": "x", "b": "y  z"}
+
+
+def test_an_https_url_without_a_port_also_stands_for_port_443():
+    assert [one.port for one in http_addresses("https://a/,https://b:7,c,http://d", "registry")] == [8081, 7, 8081, 8081, 443]
 
 
 @pytest.mark.parametrize(("url", "port", "path"), [("https://a/b/c/", 443, "/b/c"), ("http://[::1]:7/b", 7, "/b"), ("https://a/", 8080, "")])

@@ -155,12 +155,13 @@ async def test_settings_and_deleted_users_apply_to_open_connections(caplog: pyte
     world_.broker.change_image(users={"bob": ANN})
     world_.services.authentication.changed(before, world_.broker.image)
     assert ann.transport.closing, "the user was deleted"
+    assert "closed: user 'ann' was deleted" in caplog.text
     assert works(bob)
     assert not works(anybody), "it must log in now"
     assert "PLAIN sends passwords in clear text" in caplog.text
 
 
-async def test_a_session_ends_unless_the_client_logs_in_again() -> None:
+async def test_a_session_ends_unless_the_client_logs_in_again(caplog: pytest.LogCaptureFixture) -> None:
     world_ = world(REQUIRED | {"connections.max.reauth.ms": "60000"})
     ann, other, late = world_.client(), world_.client(), world_.client()
     for client in (ann, other, late):
@@ -173,6 +174,14 @@ async def test_a_session_ends_unless_the_client_logs_in_again() -> None:
     world_.clock.advance(12_000)
     assert works(ann)
     assert not works(late)
+    assert "the session of 'ann' has ended with connections.max.reauth.ms" in caplog.text
+
+
+async def test_the_log_names_a_password_for_another_mechanism(caplog: pytest.LogCaptureFixture) -> None:
+    found = world()
+    found.broker.change_image(users={"ann": {SHA_256: ANN[SHA_256]}})
+    assert (await log_in(found.client(), Login("ann", "secret"))).error_code
+    assert "'ann' has no password for SCRAM-SHA-512" in caplog.text
 
 
 async def test_waiting_hashes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,7 +32,7 @@ def check(issuer, token, keys=None, **settings):
 def test_user_and_lifetime(issuer):
     assert check(issuer, issuer.token("ann", aud=["shop", "kafka"], exp=10**30))[:3] == ("ann", "issuer", LIFETIME_MS_MAX)
     assert check(issuer, issuer.token("17", name="bob"), user_claim="name").user == "bob"
-    assert 0 < check(issuer, issuer.token("expired"), skew_s=600).lifetime_ms < 570_000
+    assert 0 < check(issuer, issuer.token("ann", iat=1, exp=time.time() - 60), skew_s=600).lifetime_ms < 570_000
 
 
 def test_flawed_tokens_are_refused(issuer):
@@ -46,6 +46,26 @@ def test_flawed_tokens_are_refused(issuer):
     for token in tokens:
         with pytest.raises(LoginError):
             check(issuer, token)
+
+
+def test_claims_are_judged_as_by_kafka(issuer):
+    now = int(time.time())
+    assert check(issuer, issuer.token(" ann ", iat=now + 600, exp=now + 900)).user == "ann"
+    for name in ("other", None):
+        assert check(issuer, issuer.token("ann", iss=name), name="").user == "ann"
+    for claims in ({"exp": str(now + 600)}, {"iat": "1"}, {"iat": -1}, {"nbf": True}, {"iat": now + 900, "exp": now + 600}):
+        with pytest.raises(LoginError, match="not a number of seconds"):
+            check(issuer, issuer.token("ann", **claims))
+    with pytest.raises(LoginError, match="crit"):
+        check(issuer, jwt.encode(issuer.claims("ann"), issuer.key, "RS256", {"crit": ["x"], "x": 1}))
+    with pytest.raises(LoginError, match="has expired"):
+        check(issuer, issuer.token("expired"))
+
+
+def test_a_token_without_kid_may_fit_any_key(issuer):
+    keys = [ec.generate_private_key(curve) for curve in (ec.SECP384R1(), ec.SECP256R1(), ec.SECP256R1())]
+    entries = [jwt.algorithms.ECAlgorithm.to_jwk(key.public_key(), as_dict=True) for key in keys]
+    assert check(issuer, jwt.encode(issuer.claims("ann"), keys[2], "ES256"), {"keys": entries}).user == "ann"
 
 
 def test_kinds_of_keys(issuer):

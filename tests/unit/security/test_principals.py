@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import NameOID
 
 from broker.security.jaas import PLAIN_MODULE, plain_users
+from broker.security.java_patterns import compile_java
 from broker.security.principals import parse_rules, subject_of, user_of
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
@@ -44,23 +45,42 @@ def test_random_subjects_can_be_read_back_and_damage_is_a_value_error():
         ("RULE:CN=(\\w+)/$1/, DEFAULT", "CN=Ann,OU=a/b"),
         ("RULE:^CN=(.*?),OU=(.*)$/$1@$2/U,DEFAULT", "ANN@A/B"),
         (r"RULE:x/y/ ,RULE:CN=(?<n>[^,]+),OU=a\/b/${n}\/$12$7/L", "ann/ann2$7"),
+        (r"RULE:\QCN=\E(\p{Upper}[\p{L}&&[^x]]+),(?i)ou=.*\z/$1/", "Ann"),
     ],
 )
 def test_rules(rules, user):
     assert user_of("CN=Ann,OU=a/b", rules) == user
 
 
-@pytest.mark.parametrize("rules", ["RULE:x/y/", "RULE:.*//,DEFAULT", "default", "RULE:(/x/", "RULE:[a-z&&[^b]]/x/,DEFAULT", "RULE:.*/x"])
+@pytest.mark.parametrize("rules", ["RULE:x/y/", "RULE:.*//,DEFAULT", "default", "RULE:(/x/", r"RULE:\p{IsGreek}/x/,DEFAULT", "RULE:.*/x"])
 def test_invalid_rules_and_missing_names(rules):
     with pytest.raises(ValueError, match="mapping"):
         user_of("CN=Ann", rules)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matched", "unmatched"),
+    [
+        (r"[a-c[x-z]]", "a y", "d ["),
+        (r"[^a-c[x]]", "d", "b x"),
+        (r"[a-z&&[^b]&&[^c]]", "a", "b c &"),
+        (r"[]\w-.]+", "a-.]", ","),
+        (r"\p{Alpha}\P{Digit}\pL", "a-é", "é-a a1a"),
+        (r"a(?i)b|c", "aB C", "AB"),
+        (r"(a(?i)b)c", "aBc", "aBC"),
+        (r"(?<one>.)\k<one>\x{41}\0101", "xxAA", "xyAA"),
+        (r"\Q.[\E+\\Q", ".[[\\Q", "a[\\Q"),
+    ],
+)
+def test_patterns_are_read_as_java_does(pattern, matched, unmatched):
+    assert [text for text in f"{matched} {unmatched}".split() if compile_java(pattern).fullmatch(text)] == matched.split()
 
 
 def test_random_rules_are_read_or_refused():
     rng, read = random.Random(2), 0
     for _ in range(2_000):
         with suppress(ValueError):
-            read += len(parse_rules("RULE:" + "".join(rng.choices([*"///,\\()$1L*", "DEFAULT"], k=5))))
+            read += len(parse_rules("RULE:" + "".join(rng.choices([*"///,\\()$1L*[]p", "&&", "DEFAULT"], k=5))))
     assert read
 
 
