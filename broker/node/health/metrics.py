@@ -43,7 +43,8 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     finalized = is_finalized(base.image(), FEATURE_LEVEL)
     yield gauge("chronik_upgrade_finalized", "0 from an upgrade until kraft-ctl upgrade finalize, otherwise 1.", finalized)
     yield gauge("chronik_cluster_nodes", "Nodes registered in the cluster.", len(base.image().brokers))
-    yield gauge("kraft_leader_id", "Node id of the leader of the metadata, 0 when none is known.", max(0, leader_id))
+    yield gauge("chronik_metadata_leader_id", "Node id of the leader of the metadata, -1 when none is known.", leader_id)
+    yield gauge("kraft_leader_id", "As chronik_metadata_leader_id, but 0 both for node 0 and when no leader is known.", max(0, leader_id))
     if member is not None:
         yield from _meta(base.node_id, member.meta_group, health.followers() if leader_id == base.node_id else {})
     snapshot_size = member.meta.snapshot_size if member is not None else 0

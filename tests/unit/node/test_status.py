@@ -316,6 +316,7 @@ def test_documented_metrics_are_exported(node):
         'chronik_raft_append_latency_ms_bucket{le="10"} 1.0',
         "chronik_raft_snapshot_size_bytes 77.0",
         "kraft_leader_id 1.0",
+        "chronik_metadata_leader_id 1.0",
         'chronik_topic_log_bytes{topic="orders"} 500.0',
         'chronik_topic_segments{topic="orders"} 2.0',
         'chronik_topic_oldest_segment_timestamp_seconds{topic="orders"} 7.0',
@@ -369,3 +370,10 @@ def test_one_wrong_clock_does_not_end_the_time_of_deleted_topics(node):
     for other, ahead_ms in ((2, 10**10), (3, 20)):
         node.health.neighbours._received[other] = Received(NodeReport("1", 0, 5), 50_000, 3, ahead_ms)
     assert node.health.usual_time_ms() == node.base.wall_time_ms() + 20
+
+
+@pytest.mark.parametrize("leader", [0, -1])
+def test_node_0_differs_from_no_leader(node, leader, monkeypatch):
+    view = run(node)
+    monkeypatch.setattr("broker.node.health.health.Health.leader_id", lambda _: leader)
+    assert {f"chronik_metadata_leader_id {leader}.0", "kraft_leader_id 0.0"} <= set(MetricsText(view.families).render().decode().splitlines())
