@@ -137,6 +137,7 @@ class TlsConfig:
     stores: KeyStores | None = None
     versions: tuple[str, ...] = TLS_VERSIONS
     ciphers: str = ""  # of TLS 1.2, as OpenSSL lists them; "": Python's default
+    verifies_hosts: bool = True  # between nodes
 
     @property
     def checks_clients(self) -> bool:

@@ -80,7 +80,7 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
     import grpc
 
     from broker.io.key_stores import as_pem
-    from broker.security.node_certificates import certificate_refusal
+    from broker.security.node_certificates import certificate_refusal, name_in
 
     authorities, key, certificate = as_pem(network.tls)
     needed = network.needs_certificates
@@ -88,6 +88,7 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
         "channel_credentials": grpc.ssl_channel_credentials(authorities or None, key, certificate) if uses else None,
         "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities if needed else None, require_client_auth=needed),
         "certificate_refusal": peers and certificate_refusal(peers, certificate),
+        "name_in_certificate": None if network.tls.verifies_hosts else name_in,
     }
 
 

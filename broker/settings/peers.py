@@ -12,6 +12,7 @@ from broker.settings.broker import AUTHORIZER, SUPER_USERS
 from broker.settings.endpoints import controller_names, protocol_of, settings_of
 from broker.settings.listeners import Given, build_listeners, check_built_in, settings_of_mechanism, trusts_the_same, with_tls
 
+HOST_CHECK = "ssl.endpoint.identification.algorithm"
 FileOptions = Callable[[str, str], dict[str, str]]
 """(listener, mechanism) -> the options of its login module, from outside the settings. Raises ValueError."""
 
@@ -41,7 +42,8 @@ def _for_raft(given: Given, listener: ListenerConfig) -> TlsConfig:
         raise ValueError("ssl.cipher.suites and ssl.enabled.protocols cannot be enforced there")
     trust_pem = own.get("ssl.truststore.certificates", "")
     stores = replace(tls.stores or KeyStores(), trust_pem=trust_pem, certificate_optional=not tls.checks_clients)
-    return replace(tls, ca_file=own.get("ssl.truststore.location", ""), stores=stores)
+    verifies_hosts = own.get(HOST_CHECK) != ""  # an empty value turns it off
+    return replace(tls, ca_file=own.get("ssl.truststore.location", ""), stores=stores, verifies_hosts=verifies_hosts)
 
 
 def _super_users(given: Given) -> tuple[str, ...]:

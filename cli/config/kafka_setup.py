@@ -15,7 +15,7 @@ from broker.config import NetworkConfig
 from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
-from broker.settings.peers import protection_between_nodes
+from broker.settings.peers import HOST_CHECK, protection_between_nodes
 from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.logins import JaasFile
@@ -139,6 +139,7 @@ def _take_protection(settings: Settings, jaas: JaasFile, secured: list[str]) -> 
     else:
         if tls is not None:
             settings.put("workers.node_tls", msgspec.json.encode(tls).decode(), f"listener {secured[0]}")
+            settings.consumed |= {name for name in given if name.endswith(HOST_CHECK)}
         settings.peers = peers
         if network.logs_in:
             settings.consumed |= {"sasl.mechanism.controller.protocol", "sasl.mechanism.inter.broker.protocol"}

@@ -32,7 +32,9 @@ def kafka_variables(env: Mapping[str, str]) -> dict[str, str]:
 
 
 def _candidates(env: Mapping[str, str]) -> list[str]:
-    return [name for name, text in env.items() if name.startswith("KAFKA_") and bare(text) and not is_service_link(name, text)]
+    """An empty variable is not set, except the one whose empty value means "off"."""
+    given = {name: text for name, text in env.items() if bare(text) or name.endswith("_SSL_ENDPOINT_IDENTIFICATION_ALGORITHM")}
+    return [name for name, text in given.items() if name.startswith("KAFKA_") and not is_service_link(name, text)]
 
 
 def _setting(variable: str) -> str:

@@ -15,6 +15,7 @@ from typing import Any
 import grpc
 
 from raft.core.cluster_id import is_recovery_of
+from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
 from raft.transport.options import (
     BUSY_CODE,
@@ -28,7 +29,6 @@ from raft.transport.options import (
     NetworkConfig,
     RemoteError,
     UnreachableError,
-    make_channel,
     same_bytes,
 )
 from raft.transport.protobuf import cluster_classes, parse
@@ -128,6 +128,9 @@ class CallClient:
         except TimeoutError:
             raise UnreachableError(f"{address} did not respond to {method} within {timeout_ms} ms", unknown=True) from None
         except grpc.aio.AioRpcError as error:
+            if self._config.name_in_certificate and error.code() is grpc.StatusCode.UNAVAILABLE and self._channels.get(address) == (channel, login):
+                del self._channels[address]  # the node may return with another name in its certificate
+                await channel.close(self._config.request_timeout_ms / 1000)
             raise _translated(error, address, method, timeout_ms) from None
         try:
             answer = parse(classes.CallResponse, data)
@@ -147,8 +150,10 @@ class CallClient:
     async def _channel(self, address: str) -> tuple[grpc.aio.Channel, ChannelLogin]:
         found = self._channels.get(address)
         if found is None:
-            channel = make_channel(address, self._config)
-            found = self._channels[address] = channel, ChannelLogin(channel, self._config)
+            channel = await open_channel(address, self._config)
+            found = self._channels.setdefault(address, (channel, ChannelLogin(channel, self._config)))
+            if found[0] is not channel:  # another call was faster
+                await channel.close(None)
             if len(self._channels) > CHANNELS_MAX:
                 _, (oldest, _) = self._channels.popitem(last=False)
                 await oldest.close(self._config.request_timeout_ms / 1000)

@@ -16,6 +16,7 @@ import grpc
 
 from raft.address import split_address
 from raft.api import Lane
+from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
 from raft.transport.options import (
     EXCHANGE_METHOD,
@@ -26,7 +27,7 @@ from raft.transport.options import (
     KEY_TARGET,
     OUTDATED_STATUS,
     NetworkConfig,
-    make_channel,
+    UnreachableError,
 )
 from raft.transport.registry import Registry
 from raft.transport.session import Session
@@ -107,7 +108,10 @@ class PeerLink:
 
     async def _dial(self) -> str:
         """Open a session and serve it until it ends. Returns "", or why it could not be opened."""
-        channel = make_channel(self._address, self._config)
+        try:
+            channel = await open_channel(self._address, self._config)
+        except UnreachableError as error:
+            return str(error)
         session: Session | None = None
         try:
             exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)

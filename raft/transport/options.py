@@ -86,6 +86,7 @@ class NetworkConfig:
     login: tuple[str, str] | None = field(default=None, repr=False)  # user and password of this node
     passwords: Mapping[str, str] = field(default_factory=dict, repr=False)  # if there are any, callers must log in
     certificate_refusal: Callable[[bytes], str] | None = None  # why a trusted certificate (PEM) is not that of a node; "" if it is
+    name_in_certificate: Callable[[bytes], str] | None = None  # from DER; if it is set, host names are not verified
 
     def queue_bytes(self, lane: Lane) -> int:
         return self.data_queue_bytes if lane is Lane.DATA else self.control_queue_bytes
@@ -130,14 +131,6 @@ def _common_options(config: NetworkConfig) -> list[tuple[str, Any]]:
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     ]
-
-
-def make_channel(address: str, config: NetworkConfig) -> grpc.aio.Channel:
-    """Create a channel to `address`. It connects at the first call. Needs a running event loop."""
-    options = channel_options(config)
-    if config.channel_credentials is not None:
-        return grpc.aio.secure_channel(address, config.channel_credentials, options=options)
-    return grpc.aio.insecure_channel(address, options=options)
 
 
 def same_bytes(data: bytes) -> bytes:

@@ -18,8 +18,9 @@ from typing import Any, Protocol, TypeVar
 import grpc
 from crc32c import crc32c
 
+from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
-from raft.transport.options import MESSAGE_SIZE_MAX_BYTES, SNAPSHOT_METHOD, NetworkConfig, make_channel, same_bytes
+from raft.transport.options import MESSAGE_SIZE_MAX_BYTES, SNAPSHOT_METHOD, NetworkConfig, UnreachableError, same_bytes
 from raft.transport.protobuf import parse, raft_classes
 from raft.transport.registry import Registry
 from wal.entry import GroupId
@@ -126,7 +127,10 @@ class SnapshotService:
         try:
             size = reader.size
             logger.info("Sending snapshot to follower %d (size: %d), group=%s, index=%d, term=%d", peer, size, group.hex(), index, term)
-            channel = make_channel(address, self._config)
+            try:
+                channel = await open_channel(address, self._config)
+            except UnreachableError as error:
+                raise SnapshotTransferError("FAILED", str(error)) from None
             try:
                 head = self._chunk_head(classes, group, index, term, size)
                 await self._send_chunks(classes, channel, reader, head)

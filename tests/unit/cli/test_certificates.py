@@ -15,6 +15,7 @@ from cli.certificates import folder
 from cli.certificates.authority import read_authority
 from cli.config import ConfigError, load, node_config
 from raft.transport.options import RemoteError, UnreachableError
+from tests.certificates import make_authority, make_certificate, make_pkcs12
 
 
 @pytest.fixture
@@ -156,6 +157,20 @@ async def test_sasl_ssl_between_nodes_needs_both_tls_and_the_password(made):
     networks = {name: logging_in("SASL_SSL", "right") for name in ("one", "two")}
     others = {"wrong": logging_in("SASL_SSL", "wrong"), "plain": logging_in("SASL_PLAINTEXT", "right"), "certificate": network_of(made)}
     assert await who_reaches_whom(made, networks | others) == {("one", "two"), ("two", "one")}
+
+
+async def test_without_the_check_of_host_names_the_authority_still_counts(made):
+    authority, networks = make_authority(made, "own"), {}
+    off = "ssl.endpoint.identification.algorithm="
+    for name, signer, hosts, line in (
+        ("wildcard", authority, "DNS:*.example.org", off),
+        ("no host", authority, "email:a@example.org", off),
+        ("strict", authority, "IP:::1", ""),
+        ("stranger", make_authority(made, "other"), "DNS:a", off),
+    ):
+        store = make_pkcs12(make_certificate(signer, name, hosts)[0], "secret")
+        networks[name] = of_kafka(made, store.name, f"ssl.truststore.location={authority}\n{line}")
+    assert await who_reaches_whom(made, networks) == {*permutations(("wildcard", "no host")), ("wildcard", "strict"), ("no host", "strict")}
 
 
 async def test_a_cluster_moves_to_logins_in_steps(made):
