@@ -427,6 +427,8 @@ class NodeConfig:
     """Of bearer tokens, from the settings without a listener's prefix."""
     workers: WorkersConfig = field(default_factory=WorkersConfig)
     remote: RemoteConfig = field(default_factory=RemoteConfig)
+    first_topics: tuple[tuple[str, int, int, str], ...] = ()
+    """Created at the start if they are missing: name, partitions, replicas, and cleanup.policy or ""."""
     worker: int | None = None
     """The number of this worker, if a supervisor has started the process."""
     source: tuple[str, dict[str, Value], tuple[str, ...]] | None = field(default=None, repr=False, compare=False)

@@ -13,7 +13,7 @@ from broker.settings.names import NODE_SETUP
 _ONLY_IN_KAFKA = re.compile(
     r"""(add\.partitions|alter\.log|client\.quota|config\.providers|confluent|control\.plane|controlled\.shutdown|controller|cordoned
     |delegation\.token\.(expiry\.check|master)
-    |broker\.id|early\.start|follower\.fetch|initial\.broker|internal|kafka\.metrics
+    |broker\.id|create\.topics|early\.start|follower\.fetch|initial\.broker|internal|kafka\.metrics
     |leader\.imbalance|listener\.name|log\.(cleaner\.io\.buffer|dir|flush|initial|remote|message\.(downconversion|format|timestamp\.difference))
     |group\.(consumer\.regex|coordinator\.(append|background|cached|new|threads)|share\.(dlq|enable|initialize|max\.groups|persister))
     |metadata|metrics?|num\.(recovery|replica)|offsets\.commit|password\.encoder|principal|[a-z.]+\.purgatory|remote

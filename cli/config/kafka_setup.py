@@ -16,6 +16,7 @@ from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.peers import HOST_CHECK, protection_between_nodes
+from cli.config.first_topics import first_topics
 from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.logins import JaasFile
@@ -41,7 +42,7 @@ def derive_keys(settings: Settings, default_data_dir: Path, jaas: JaasFile) -> N
     if settings.in_worker or settings.problems:
         return
     take_directory, take_cluster = partial(take_log_dirs, default=default_data_dir), partial(_take_cluster, jaas=jaas)
-    for step in (_take_id, _take_advertised, take_directory, _check_authorizer, take_cluster):
+    for step in (_take_id, _take_advertised, take_directory, _check_authorizer, take_cluster, first_topics):
         try:
             step(settings)
         except ValueError as error:

@@ -22,6 +22,7 @@ from broker.config import (
 )
 from broker.io.audit import STANDARD_OUTPUT
 from broker.security.credentials import OAUTHBEARER
+from cli.config.first_topics import first_topics
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.listeners import short_form_tls
 from cli.config.settings import Settings, cluster_enabled
@@ -68,6 +69,7 @@ def node_config(settings: Settings) -> NodeConfig:
         raft=replace(config.raft, election_timeout_ms_max=inputs.election_timeout_ms_max or config.raft.election_timeout_ms * 3 // 2),
         network=replace(config.network, install_snapshot_timeout_s=timeouts.install_snapshot_timeout_s, tls=node_tls(settings), peers=settings.peers),
         kafka=dict(settings.kafka),
+        first_topics=first_topics(settings),
         source=(settings.file_text, given, from_file) if settings.file == DEFAULT_FILE else None,
     )
     config = replace(config, admin=_admin(settings, config.admin, config.open_listeners))
