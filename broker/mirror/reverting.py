@@ -26,7 +26,7 @@ from broker.mirror.promotion import refuse_if
 from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
-from broker.mirror.writing import new_producer_id, set_offsets
+from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
 DOORS_MS, POLL_MS = 3_000, 50
@@ -182,7 +182,9 @@ class Revert:
         busy = [f"group {name} still has members here" for name, group in ours.items() if group.active]
         busy += [f"group {name} has members in the source" for name, group in theirs.items() if group.active and name in ours]
         refuse_if(busy, "stop the consumers first")
-        self._outcome.groups = sorted(ours)
+        staying = [] if has_share_groups(self._source) else sorted(name for name, group in ours.items() if group.share)
+        self._outcome.warnings += [f"share group {name} stays here, because the source has no share groups" for name in staying]
+        self._outcome.groups = sorted(ours.keys() - staying)
         return ours, theirs
 
     async def _own_groups(self) -> dict[str, GroupOffsets]:
@@ -214,8 +216,8 @@ class Revert:
     async def _continue(self, doors: Mapping[Place, Door], source_ends: Mapping[Place, int], ours: Groups, theirs: Groups) -> None:
         outcome, clock = self._outcome, self._context.clock
         readers: dict[Place, dict[str, int]] = {}
-        for name, group in ours.items():
-            for place, one in group.offsets.items():
+        for name in outcome.groups:
+            for place, one in ours[name].offsets.items():
                 if not one.copied or offset_of(theirs, name, place) < 0:  # the source lets the offsets of a group that has left expire
                     readers.setdefault(place, {})[name] = one.offset
         changes: dict[str, dict[Place, Offset]] = {}

@@ -32,6 +32,11 @@ async def append(source: Source, broker: int, place: Place, batch: bytes) -> int
     return result.base_offset
 
 
+def has_share_groups(source: Source) -> bool:
+    """Call it after `Source.topics`."""
+    return source.any_broker().knows(shares.AlterShareGroupOffsetsRequest, 0)
+
+
 async def set_offsets(source: Source, group: str, share: bool, offsets: Mapping[Place, Offset]) -> None:
     """The group must have no members in the source."""
     found = await source.any_broker().ask(FindCoordinatorRequest(key=group), FindCoordinatorResponse, 0, 3)

@@ -11,13 +11,17 @@ import pytest
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.groups.records import StoredOffset
 from broker.errors import ErrorCode
+from broker.metadata.operations.operations import ConfigChange, RestoreTopic, SetConfigs
+from broker.mirror.positions import GroupOffsets, Offset
 from broker.mirror.reverting import RevertRequest
+from broker.mirror.service import Mirrors
 from broker.partition.partition import Partition
 from broker.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
 from broker.records.batch import HEADER, TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
 from broker.records.control import Marker, marker_batch
 from broker.records.reader import Record, read_batch
+from broker.settings.broker import KEEP_DELETED
 from tests.simulation.test_mirror import TRANSACTIONS, begin  # noqa: F401
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.whole.events import Events
@@ -242,6 +246,31 @@ def test_offsets_that_have_expired_in_the_source_come_back(moved):
         log.committed = -1
     moved.revert()
     assert [log.committed for log in moved.logs] == [2, 0]
+
+
+def test_a_share_group_does_not_hold_up_a_revert_to_an_old_source(moved, monkeypatch):
+    async def group_offsets(*_):
+        return {"workers": GroupOffsets(True, False, {(TOPIC, 0): Offset(2)})}
+
+    moved = moved()
+    monkeypatch.setattr(Mirrors, "group_offsets", group_offsets)
+    assert "share group workers stays here" in moved.attempt(dry_run=True)["warnings"][0]
+    moved.revert()
+
+
+def test_a_reverted_topic_opens_if_it_is_restored_without_its_mirror(moved):
+    moved = moved()
+    move = moved.move
+
+    def submit(operation):
+        move.cluster.administrator.ask(lambda process: process.node.base.controller.submit(operation, 5_000), lambda _: None)
+
+    submit(SetConfigs(4, "", (ConfigChange(KEEP_DELETED, "600000"),)))
+    moved.revert()
+    assert move.ask("delete", "old", True)["deleted_topics"] == [TOPIC]
+    submit(RestoreTopic(TOPIC))
+    move.wait(lambda: move.groups and moved.nodes[1].image.topics[TOPIC].origin is None)
+    assert not moved.write(0)
 
 
 def test_what_cannot_go_back_is_named_before_the_closing(moved):
