@@ -196,6 +196,7 @@ class Node:
             "node": self.view.node_info,
             "tasks": self._movement.tasks,
             "mirrors": self._operations.mirrors.listed,
+            "remote": self._operations.remote.status,
             "raft": self._operations.raft_state,
             "history": lambda: list(self._history.points),
         }

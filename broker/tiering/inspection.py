@@ -20,12 +20,13 @@ METHOD_INSPECT = "tier.inspect"
 VERIFIED_BLOCKS = 8
 
 
-async def inspect(tiering: Tiering, _sender: int, payload: bytes) -> bytes:
-    """Verify a part of a partition, or else return the rows and the ids of all partitions that this node leads."""
+async def inspect(tiering: Tiering, backup: object, payload: bytes) -> bytes:
+    """Verify a part of a partition, or else return `backup`, and the rows and the ids of all partitions that this node leads."""
     group, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
     partitions = tiering.context.partitions
     if not group:
-        return msgspec.msgpack.encode({"rows": list(rows(tiering)), "led": [key for key, one in partitions.items() if one.leadership()[1]]})
+        led = [key for key, one in partitions.items() if one.leadership()[1]]
+        return msgspec.msgpack.encode({"rows": list(rows(tiering)), "led": led, "backup": backup})
     partition = partitions.get(GroupId(group))
     return msgspec.msgpack.encode(await verify(tiering.store, partition, offset) if partition is not None and partition.leadership()[1] else None)
 

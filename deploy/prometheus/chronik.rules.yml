@@ -64,6 +64,20 @@ groups:
         annotations:
           summary: "Without uploads, the disk of {{ $labels.instance }} is full within four hours; `kraft-ctl health` says when"
           runbook: docs/guides/tiered-storage.md
+      - alert: ChronikBucketNotOwned
+        expr: max(chronik_problems{code="remote_not_owner"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Another cluster has the prefix in the bucket, so nothing is uploaded"
+          runbook: docs/operations/backup.md
+      - alert: ChronikBackupBehind
+        expr: max(chronik_problems{code="backup_behind"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup is behind; `kraft-ctl health` says why"
+          runbook: docs/operations/backup.md
       - alert: ChronikFrequentElections
         expr: max(changes(chronik_raft_term[15m])) > 3
         labels: {severity: warning}

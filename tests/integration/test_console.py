@@ -45,7 +45,8 @@ def stored(client, topic, partition=0):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    made = ProcessCluster(tmp_path_factory.mktemp("console"), environment={"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3"})
+    environment = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3", "CHRONIK_REMOTE_URL": f"file://{tmp_path_factory.mktemp('bucket')}"}
+    made = ProcessCluster(tmp_path_factory.mktemp("console"), environment=environment | {"CHRONIK_REMOTE_BACKUP_INTERVAL": "10s"})
     made.nodes[1].environment["CHRONIK_SCHEMA_REGISTRY_PORT"] = str(free_ports(1)[0])
     with made:
         with Client(parse_servers(made.bootstrap), 60) as client:
@@ -386,6 +387,20 @@ def test_mirrors_show_their_topics(console, cluster, tmp_path):
         expect(console.row("legacy")).to_contain_text("copying")
         console.photograph("mirrors")
         assert cluster.nodes[1].post("/admin/mirrors/change", name="old-cluster", paused=True)[0] == 200
+
+
+def test_the_bucket_shows_both_tiers_and_the_last_backup(console, client):
+    tiered = {"remote.storage.enable": "true", "segment.bytes": "1048576", "local.retention.bytes": "1", "retention.ms": "-1"}
+    topics.create(client, "clicks", 2, -1, tiered)
+    for _ in range(6):
+        write(client, "clicks", [bytes(10_000)] * 50, 0)
+    console.open("bucket")
+    expect(console.row("clicks").get_by_role("cell").nth(3)).to_contain_text("MB")
+    console.sees("s ago")
+    console.photograph("bucket")
+    console.row("clicks").get_by_role("link").click()
+    console.sees("First on disk")
+    console.photograph("bucket-topic")
 
 
 def test_a_browser_gets_the_overview_and_a_program_its_json(console, cluster):

@@ -13,6 +13,7 @@ import { applyStoredTheme, Sidebar } from "./ui/sidebar";
 import { Empty, Load } from "./ui/states";
 import { Access } from "./views/access";
 import { BrokerSettings } from "./views/brokers";
+import { Bucket } from "./views/bucket";
 import { Group } from "./views/group";
 import { Groups } from "./views/groups";
 import { Login } from "./views/login";
@@ -38,6 +39,8 @@ function View() {
       return name ? <Subject key={name} subject={name} /> : <Schemas />;
     case "mirrors":
       return <Mirrors />;
+    case "bucket":
+      return <Bucket topic={name} />;
     case "access":
       return <Access tab={name ?? "users"} />;
     case "settings":

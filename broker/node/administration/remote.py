@@ -12,7 +12,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.remote.bucket import BucketError
-from broker.tiering.inspection import METHOD_INSPECT, inspect
+from broker.tiering.inspection import METHOD_INSPECT
 
 
 class RemoteRequests:
@@ -24,20 +24,25 @@ class RemoteRequests:
     async def _ask(self, broker: int, group: bytes = b"", offset: int = 0) -> Any:
         base, payload = self._base, msgspec.msgpack.encode((group, offset))
         if broker == base.node_id and self._progress.member is not None:
-            return msgspec.msgpack.decode(await inspect(self._progress.member.tiering, broker, payload))
+            return msgspec.msgpack.decode(await self._progress.member.inspect_remote(broker, payload))
         try:
             return msgspec.msgpack.decode(await base.links.call(broker, METHOD_INSPECT, payload, 60_000 if group else 3_000))
         except OSError:
             return None
 
     async def status(self) -> Mapping[str, Any]:
-        """`unknown` lists the partitions whose leaders have not answered. Any of them may have records in the bucket."""
+        """`unknown` lists the partitions whose leaders have not answered. Any of them may have records in the bucket.
+
+        `backup` is None if the controller has not answered.
+        """
         self._check_current()
         image = self._base.image()
         answers = [one for one in await asyncio.gather(*map(self._ask, image.brokers)) if one]
         led = {group for one in answers for group in one["led"]}
+        off = None if self._base.config.remote.backup_interval_ms else {"interval_ms": 0, "age_ms": None, "size_bytes": 0, "problem": ""}
         return {
             "url": self._base.config.remote.url,
+            "backup": next((one["backup"] for one in answers if one["backup"]), off),
             "partitions": sorted((row for one in answers for row in one["rows"]), key=lambda row: (row["topic"], row["partition"])),
             "unknown": [f"{topic.name}-{one.partition}" for topic in image.topics.values() for one in topic.partitions if one.group_id not in led],
         }

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from broker.node.health.problems import DEGRADED, MIB, Problem
 
-NOT_UPLOADING = frozenset({"remote_failing", "remote_behind", "remote_stuck"})
+NOT_UPLOADING = frozenset({"remote_failing", "remote_behind", "remote_stuck", "remote_not_owner"})
 SAMPLE_MS = 5_000
 SAMPLES = 180
 

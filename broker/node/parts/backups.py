@@ -77,6 +77,13 @@ class Backups:
         base = self._base
         return max(0, base.wall_time_ms() - rounds.complete_ms) if rounds.complete_ms else base.clock.now_ms() - self._since_ms
 
+    def status(self) -> dict[str, object] | None:
+        """None unless this node is the controller."""
+        if (rounds := self._rounds) is None:
+            return None
+        age_ms = self._age_ms(rounds) if rounds.complete_ms else None
+        return {"interval_ms": self._interval_ms, "age_ms": age_ms, "size_bytes": rounds.size_bytes, "problem": self._failure}
+
     def families(self) -> Iterator[Family]:
         yield counter("chronik_backup_written_bytes_total", "Bytes of partitions written to the backup.", self._source.written_bytes)
         yield counter("chronik_backup_failures_total", "Attempts to make a backup that have failed.", self._failures)

@@ -182,7 +182,7 @@ class Member:
         links.serve(METHOD_IS_MEMBER, self._reassignments.serve_is_member)
         links.serve(METHOD_COMPACTED, self._agreement.serve)
         links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
-        links.serve(METHOD_INSPECT, lambda sender, payload: inspect(self.tiering, sender, payload))
+        links.serve(METHOD_INSPECT, self.inspect_remote)
         links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 
@@ -236,6 +236,9 @@ class Member:
 
     def _backups(self, base: NodeBase, store: Store) -> Backups:
         return Backups(base, self.replicas.by_id, self.transactions.service, store, self._controls, lambda: alive_nodes(self.driver))
+
+    async def inspect_remote(self, _sender: int, payload: bytes) -> bytes:
+        return await inspect(self.tiering, self.backups.status() if self.backups is not None else None, payload)
 
     def _tier(self, now_ms: int) -> None:
         if self.tiering.store.url or self.retention.found_tiered:

@@ -106,3 +106,9 @@ def raft(visit: Reading, topic: Name, partition: Int) -> Response:
 def mirrors(visit: Reading) -> Response:
     visit.check_sees_status()
     return answer(visit.node.ask("mirrors"))
+
+
+@routes.get("/remote")
+def remote(visit: Reading) -> Response:
+    visit.check_sees_status()
+    return answer(visit.node.ask("remote"))

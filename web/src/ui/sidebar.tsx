@@ -1,4 +1,17 @@
-import { ArrowRightLeft, Braces, Layers, LayoutDashboard, LogOut, Network, Settings, ShieldCheck, SunMoon, Timer, Users } from "lucide-preact";
+import {
+  Archive,
+  ArrowRightLeft,
+  Braces,
+  Layers,
+  LayoutDashboard,
+  LogOut,
+  Network,
+  Settings,
+  ShieldCheck,
+  SunMoon,
+  Timer,
+  Users,
+} from "lucide-preact";
 import { change } from "../api";
 import { link, useRoute } from "../router";
 import { type Session, useSession } from "../session";
@@ -14,6 +27,7 @@ const SECTIONS = [
   { path: "groups", title: "Groups", Icon: Users },
   { path: "schemas", title: "Schemas", Icon: Braces },
   { path: "mirrors", title: "Mirrors", Icon: ArrowRightLeft, shown: seesStatus },
+  { path: "bucket", title: "Bucket", Icon: Archive, shown: seesStatus },
   { path: "access", title: "Access", Icon: ShieldCheck, shown: seesAccess },
   { path: "settings", title: "Broker settings", Icon: Settings, shown: seesSettings },
   { path: "raft", title: "Raft", Icon: Network, shown: seesStatus },
