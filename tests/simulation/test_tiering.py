@@ -24,6 +24,7 @@ from tests.simulation.workload import decode_values
 class SimBucket:
     def __init__(self, random):
         self.random, self.objects, self.failure_rate, self.requests = random, {}, 0.1, []
+        self.hangs = False
 
     def _maybe_fail(self):
         if self.random.random() < self.failure_rate:
@@ -60,6 +61,8 @@ class SimBucket:
 
     async def on_thread(self, work):
         self.requests.append(work)
+        while self.hangs:
+            await asyncio.sleep(1)
         slow = self.random.random() < self.failure_rate / 2
         await asyncio.sleep(self.random.uniform(0, 3 if slow else 0.002))
         found = work()
@@ -84,7 +87,7 @@ class Tiers(Mistakes):
         for process in self.cluster.nodes.values():
             process.configure = lambda config: replace(config, remote=RemoteConfig(url="file:///simulated"), kafka={**config.kafka, **often})
 
-    def run(self):
+    def run(self, story=None):
         cluster = self.cluster
         self.scheduler.after_event = cluster.invariants.after_event
         try:
@@ -93,24 +96,43 @@ class Tiers(Mistakes):
             for name in TOPICS:
                 cluster.administrator.create(name, 1)
             self._wait("all topics and nodes", lambda: len(cluster.topics) == len(TOPICS) and all(one.serving for one in cluster.nodes.values()))
-            self._keep(3_600_000)
-            self._set({"remote.storage.enable": "true", "local.retention.ms": "500", "segment.ms": "2000", "file.delete.delay.ms": "0"})
-            self.kill_until_us = self.scheduler.now_us + 25 * SECOND_US
-            self._kill_sometimes()
-            self.scheduler.run_until(self.kill_until_us)
-            self._carry_out(REASSIGN)
-            producers = self._delete("remade")
-            self._pause()
-            self._restore("remade", producers)
-            self.kill_until_us = self.bucket.failure_rate = 0
-            cluster._heal()
-            self._until(lambda one: one.local_start_offset == one.high_watermark)
-            cluster.check_records()
-            self._check_lookups()
-            self._check_retention()
+            (story or self.kills)()
         finally:
             for process in cluster.nodes.values():
                 process.clock.alive = False
+
+    def kills(self):
+        cluster = self.cluster
+        self._keep(3_600_000)
+        self._set({"remote.storage.enable": "true", "local.retention.ms": "500", "segment.ms": "2000", "file.delete.delay.ms": "0"})
+        self.kill_until_us = self.scheduler.now_us + 25 * SECOND_US
+        self._kill_sometimes()
+        self.scheduler.run_until(self.kill_until_us)
+        self._carry_out(REASSIGN)
+        producers = self._delete("remade")
+        self._pause()
+        self._restore("remade", producers)
+        self.kill_until_us = self.bucket.failure_rate = 0
+        cluster._heal()
+        self._until(lambda one: one.local_start_offset == one.high_watermark)
+        cluster.check_records()
+        self._check_lookups()
+        self._check_retention()
+
+    def outage(self):
+        """All workers hang, and only then do the disks fill up."""
+        self.bucket.failure_rate = 0
+        self._set({"remote.storage.enable": "true", "segment.ms": "1000"})
+        self._until(lambda one: one.tier.end_offset)
+        self.scheduler.run_until(self.scheduler.now_us + 2 * SECOND_US)
+        self.bucket.hangs = True
+        self._wait("a warning", lambda: any(service.BEHIND in process.node.base.troubles.shown() for process in self._serving()))
+        for process in self._serving():
+            process.member.tiering.short_of_disk = lambda: self.cluster.nodes
+        self._until(lambda one: one.local_start_offset == one.tier.end_offset < one.high_watermark)
+        self.bucket.hangs = False
+        self.cluster._heal()
+        self.cluster.check_records()
 
     def _set(self, settings):
         for name in TOPICS:
@@ -157,7 +179,9 @@ class Tiers(Mistakes):
         self.scheduler.run_until(self.scheduler.now_us + 5 * SECOND_US)
         assert not self.bucket.requests, f"terms before and after: {terms}, {self._terms()}"
         self._set({"retention.ms": "1"})
-        self._wait("an empty bucket", lambda: all(name.startswith("owners/") for name in self.bucket.objects))
+        self._until(lambda one: one.tier.swept_offset == one.high_watermark)
+        if left := [name for name in self.bucket.objects if objects.parse_name(name)]:
+            raise Broken(f"LeftBehind: {left}")
 
 
 @pytest.mark.timeout(600)
@@ -166,6 +190,13 @@ def test_every_record_is_read_from_the_bucket(seed, monkeypatch):
     tiers = Tiers(seed, monkeypatch)
     tiers.run()
     assert tiers.cluster.counts["killed"]
+
+
+def test_full_disks_are_freed_while_the_bucket_hangs(monkeypatch):
+    monkeypatch.setattr(service, "WORKERS", 1)
+    monkeypatch.setattr(service, "BEHIND_MS", 3_000)
+    tiers = Tiers(1, monkeypatch)
+    tiers.run(tiers.outage)
 
 
 async def put_without_checking(self, name, data):
@@ -180,7 +211,22 @@ async def release_without_epochs(self, offset):
     await self._commit(local_start_offset=offset)
 
 
+async def sweep_up_to_the_disks(self, _offset, sweep=leader.TierLeader.sweep):
+    return await sweep(self, self.partition.local_start_offset)
+
+
+async def expire_all_uploaded(self, _now_ms):
+    return self.partition.tier.end_offset
+
+
+async def forget_deletions(self, names):
+    pass
+
+
 MUTANTS = {
+    "objects above the log start deleted": (leader.TierLeader, "sweep", sweep_up_to_the_disks),
+    "local retention taken for retention": (leader.TierLeader, "expired_offset", expire_all_uploaded),
+    "expired objects left behind": (store.Store, "delete", forget_deletions),
     "commit of a failed upload": (store.Store, "put", put_without_checking),
     "release before the upload": (service, "releasable", lambda partition, *_: partition.high_watermark),
     "live objects taken for orphans": (leader, "orphans", all_old_objects),
