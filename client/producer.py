@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from struct import unpack_from
 from typing import NamedTuple
 
 from broker.errors import ErrorCode
@@ -36,9 +37,9 @@ def murmur2(data: bytes) -> int:
     length = len(data)
     found = 0x9747B28C ^ length
     whole = length & ~3
-    for position in range(0, whole, 4):
-        word = int.from_bytes(data[position : position + 4], "little") * factor & mask
-        found = (found * factor & mask) ^ ((word ^ word >> 24) * factor & mask)
+    for plain in unpack_from(f"<{length >> 2}I", data):
+        word = plain * factor & mask
+        found = (found * factor ^ (word ^ word >> 24) * factor) & mask
     if length > whole:
         found = (found ^ int.from_bytes(data[whole:], "little")) * factor & mask
     found = (found ^ found >> 13) * factor & mask

@@ -1,8 +1,9 @@
-"""Builds record batches for internal topics, for topics that recompress, and for tests. Not for hot paths."""
+"""Builds record batches for internal topics, for topics that recompress, for the built-in producer, and for tests."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 
 import crc32c
 
@@ -21,6 +22,8 @@ from broker.records.reader import Record
 from broker.records.record_scan import unsigned
 from wal.entry import Buffer
 
+REMEMBERED_MAX = 4096
+
 
 def build_batch(
     records: Sequence[Record],
@@ -32,8 +35,8 @@ def build_batch(
 ) -> bytearray:
     """Build one batch. The records get the offsets base_offset, base_offset + 1, … `producer` = (id, epoch, base sequence)."""
     base_timestamp = records[0].timestamp if records else NO_TIMESTAMP
-    newest = max((record.timestamp for record in records), default=NO_TIMESTAMP)
-    body = compress(codec, b"".join(_encode(record, base_timestamp, delta) for delta, record in enumerate(records)))
+    newest = max(map(attrgetter("timestamp"), records), default=NO_TIMESTAMP)
+    body = compress(codec, _encode(records, base_timestamp))
     producer_id, producer_epoch, base_sequence = producer
     batch = bytearray(HEADER_BYTES + len(body))
     batch[HEADER_BYTES:] = body
@@ -96,19 +99,30 @@ def renumbered(records: bytes, count: int) -> bytearray:
     return output
 
 
-def _encode(record: Record, base_timestamp: int, offset_delta: int) -> bytes:
-    body = b"".join(
-        (
-            b"\x00",
-            _varint(record.timestamp - base_timestamp),
-            _varint(offset_delta),
-            _field(record.key),
-            _field(record.value),
-            _varint(len(record.headers)),
-            b"".join(_field(name.encode()) + _field(content) for name, content in record.headers) if record.headers else b"",
-        )
-    )
-    return _varint(len(body)) + body
+def _encode(records: Sequence[Record], base_timestamp: int) -> bytes:
+    parts: list[bytes] = []
+    varints, previous, head = _VARINTS, None, b""
+    for offset_delta, (_, timestamp, key, value, headers) in enumerate(records):
+        if timestamp != previous:
+            previous, head = timestamp, b"\0" + _varint(timestamp - base_timestamp)
+        key_length, value_length = varints[-1 if key is None else len(key)], varints[-1 if value is None else len(value)]
+        tail = varints[len(headers)] + b"".join(_field(name.encode()) + _field(content) for name, content in headers) if headers else b"\0"
+        body = b"".join((head, varints[offset_delta], key_length, key or b"", value_length, value or b"", tail))
+        parts += (varints[len(body)], body)
+    return b"".join(parts)
+
+
+class _Varints(dict[int, bytes]):
+    """Remembers the encodings of small numbers. A lookup costs much less than a call."""
+
+    def __missing__(self, number: int) -> bytes:
+        encoded = _varint(number)
+        if number < REMEMBERED_MAX:
+            self[number] = encoded
+        return encoded
+
+
+_VARINTS = _Varints()
 
 
 def _field(content: bytes | None) -> bytes:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from typing import Annotated, Any
 
-from msgspec import Meta, Struct
+import msgspec
+from msgspec import Meta, Raw, Struct
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response
@@ -19,6 +20,7 @@ from gateway.rest.formats import SCHEMA_TYPES, Converter
 from gateway.rest.writing import Outcome
 
 RECORDS_MAX = 100_000
+_NULL = Raw(b"null")
 
 
 class _Record(Struct, forbid_unknown_fields=True):
@@ -35,12 +37,22 @@ class _Body(Struct):
     value_schema_id: Int32 | None = None
 
 
+class _RawRecord(_Record):
+    key: Raw = _NULL
+    value: Raw = _NULL
+
+
+class _RawBody(_Body):
+    records: Annotated[list[_RawRecord], Meta(min_length=1, max_length=RECORDS_MAX)]  # type: ignore[assignment]
+
+
 async def produce(request: Request) -> Response:
     return await run_in_threadpool(_produce, request, format_of(request), await read(request))
 
 
 def _produce(request: Request, form: str, data: bytes) -> Response:
-    body, topic = parse(data, _Body), request.path_params["topic"]
+    topic = request.path_params["topic"]
+    body = (_copyable(data) if form == "json" else None) or parse(data, _Body)
     converter = Converter(request.app.state.node, request.user)
     key_id, keys = _encode(converter, body, topic, form, "key")
     value_id, values = _encode(converter, body, topic, form, "value")
@@ -52,9 +64,21 @@ def _produce(request: Request, form: str, data: bytes) -> Response:
     return answer({"offsets": list(map(_shown, outcomes)), "key_schema_id": key_id, "value_schema_id": value_id}, status=403 if denied else 200)
 
 
+def _copyable(data: bytes) -> _RawBody | None:
+    """The request with its keys and values as compact JSON, unless it has a mistake, or escapes that would give a key a second spelling."""
+    if b"\\u" in data or b"\\/" in data:
+        return None
+    try:
+        return msgspec.json.decode(msgspec.json.format(data.decode(), indent=-1), type=_RawBody, strict=False)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None
+
+
 def _encode(converter: Converter, body: _Body, topic: str, form: str, part: str) -> tuple[int | None, list[bytes | None]]:
     """The schema id and the bytes of all keys, or of all values."""
     values, schema_id = [getattr(one, part) for one in body.records], None
+    if isinstance(body, _RawBody):
+        return None, [None if one == _NULL else bytes(one) for one in values]
     if form in SCHEMA_TYPES:
         schema_id, text = getattr(body, f"{part}_schema_id"), getattr(body, f"{part}_schema")
         if schema_id is None and text:
