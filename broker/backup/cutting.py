@@ -14,7 +14,7 @@ from broker.backup.archive import BackupError
 from broker.backup.source import Response, Standing, Step, step_of
 from broker.metadata.image import MetadataImage
 
-ORDER: tuple[Step, ...] = ("groups", "records", "schemas")
+ORDER: tuple[Step, ...] = ("pause", "groups", "records", "schemas")
 
 Ask = Callable[[Step], Awaitable[Mapping[int, Response]]]
 """Sends a step to all brokers."""
@@ -44,13 +44,9 @@ def check_no_commit(before: Mapping[bytes, Standing], after: Mapping[bytes, Stan
 
 
 async def cut_cluster(ask: Ask, current_image: Callable[[], MetadataImage]) -> ClusterCut:
-    """Raises BackupError. The image is taken after the groups, so it has every topic that a group or a commit has used."""
-    answers = {"pause": await ask("pause")}
-    for step in ORDER:
-        answers[step] = await ask(step)
-        if step == "groups":
-            image = current_image()
-    resumed = await ask("resume")
+    """Raises BackupError. The image is taken last, so it has every topic that a group, a commit or a record depends on."""
+    answers = {step: await ask(step) for step in ORDER}
+    resumed, image = await ask("resume"), current_image()
     found = dict(sorted((group, End(*end, broker)) for step in answers.values() for broker, one in step.items() for group, end in one.ends.items()))
     ends, missing = dict[bytes, End](), []
     for topic in image.topics.values():

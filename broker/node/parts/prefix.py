@@ -18,6 +18,7 @@ from broker.node.parts.base import NodeBase
 from broker.remote.bucket import BucketError
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.tiering.store import Store
+from raft.core.cluster_id import is_recovery_of
 from wal.troubles import UNTIL_CLEARED, Trouble
 
 NOT_OWNER = Trouble(
@@ -49,18 +50,21 @@ class Prefix:
 
     async def check(self, fresh: bool) -> None:
         """Call this before a write, and with `fresh` before a deletion. Raises BucketError unless this cluster owns the prefix."""
-        async with self._lock:
-            now_ms = self._base.clock.now_ms()
-            if self._refusal and now_ms < self._retry_ms:
-                raise NotOwner(self._refusal)
-            if fresh or now_ms >= self._valid_until_ms:
-                owner = await self._store.call(read_owner)
-                due = now_ms >= self._valid_until_ms
-                others_renew = owner is not None and self._seen not in ("", owner.token)
-                if owner is None or not self._knows(owner) or (due and not others_renew):
-                    owner = await self._renew(owner)
-                self._accept(owner, now_ms if due else self._valid_until_ms - LEASE_MS)
-            self._owed, self._quiet_ms = True, now_ms + LEASE_MS
+        if fresh or self._base.clock.now_ms() >= self._valid_until_ms:
+            async with self._lock:
+                await self._confirm(fresh, self._base.clock.now_ms())
+        self._owed, self._quiet_ms = True, self._base.clock.now_ms() + LEASE_MS
+
+    async def _confirm(self, fresh: bool, now_ms: int) -> None:
+        """One record for each lease is enough, whichever node of the cluster writes it."""
+        if self._refusal and now_ms < self._retry_ms:
+            raise NotOwner(self._refusal)
+        due = now_ms >= self._valid_until_ms
+        if fresh or due:
+            owner = await self._store.call(read_owner)
+            if owner is None or not self._knows(owner) or (due and self._seen in ("", owner.token)):
+                owner = await self._renew(owner)
+            self._accept(owner, now_ms if due else self._valid_until_ms - LEASE_MS)
 
     async def take_over(self) -> None:
         """Become the owner although a copy of this cluster is. Raises BucketError."""
@@ -93,7 +97,7 @@ class Prefix:
                 self._retry_ms = now_ms + RETRY_MS
                 with suppress(BucketError):  # those who need the bucket report its failures
                     self._accept(await self._renew(await self._store.call(read_owner)), now_ms)
-                    self._owed = False
+                    self._owed = now_ms < self._quiet_ms
         finally:
             self._busy = False
 
@@ -126,7 +130,8 @@ class Prefix:
             except KafkaError as error:
                 if error.code != ErrorCode.FENCED_INSTANCE_ID or owner is None:
                     raise BucketError(f"the cluster cannot confirm that it owns {self._store.url}: {error.message}") from error
-                restored = owner.cluster_id != base.image().cluster_id and not self._knows(owner)
+                own_id, other_id = bytes.fromhex(base.image().cluster_id), bytes.fromhex(owner.cluster_id)
+                restored = own_id != other_id and not is_recovery_of(own_id, other_id) and not self._knows(owner)
                 reason = f"cluster {owner.cluster_id} has taken it over" if restored else error.message
                 raise self._refuse(f"{reason} (last from {owner.address})") from error
             image = base.image()
