@@ -56,6 +56,7 @@ remote:
     secretKey: AWS_SECRET_ACCESS_KEY
   backupInterval: ""  # such as 60s
   restoreFrom: ""  # the URL of a backup with which a new cluster begins; remove it afterwards
+  takeOver: false  # with restoreFrom: lock the old cluster out of that URL
 
 rack:
   # Where a pod finds its zone. `pod`: its own label, which Kubernetes sets from 1.35 on. `node`: its machine's, which needs a ClusterRole.

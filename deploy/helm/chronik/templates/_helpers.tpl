@@ -61,8 +61,8 @@ rest_proxy_port = 8082
 {{- if and .backupInterval (not .url) }}
 {{- fail "remote.backupInterval needs a bucket: set remote.url" }}
 {{- end }}
-{{- if and .restoreFrom (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
-{{- fail "remote.url is the backup that is restored: give the new cluster another prefix" }}
+{{- if and .restoreFrom (not .takeOver) (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
+{{- fail "remote.url is the backup that is restored: set remote.takeOver, or give the new cluster another prefix" }}
 {{- end }}
 {{- range $name, $value := dict "url" .url "endpoint" .endpoint "region" .region "backup_interval" .backupInterval }}
 {{- if $value }}

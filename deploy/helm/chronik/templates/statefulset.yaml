@@ -100,6 +100,10 @@ spec:
             {{- with .Values.remote.restoreFrom }}
             - name: RESTORE_FROM
               value: {{ quote . }}
+            {{- if $.Values.remote.takeOver }}
+            - name: TAKE_OVER
+              value: "true"
+            {{- end }}
             {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
