@@ -9,11 +9,15 @@ from dataclasses import replace
 
 import pytest
 
-from broker.backup import archive, cutting, needs, rounds, saving, source
+from broker.backup import archive, cutting, needs, rounds, saving
 from broker.backup.archive import MANIFESTS, Archive, BackupError
 from broker.config import RemoteConfig
 from broker.coordinator.transactions.gate import CommitGate
-from broker.metadata.operations.operations import ConfigChange, SetConfigs
+from broker.coordinator.transactions.markers import MarkerSender
+from broker.metadata.operations.operations import ConfigChange, NewTopic, SetConfigs
+from broker.metadata.operations.prefixes import ClaimPrefix
+from broker.node.parts import prefix
+from broker.node.parts.backups import BEHIND
 from broker.node.parts.prefix import NOT_OWNER, Prefix
 from broker.remote.bucket import BucketError
 from broker.tiering import service
@@ -26,6 +30,7 @@ from tests.simulation.test_tiering import Tiers
 from tests.simulation.whole.cluster import TOPICS
 from tests.simulation.whole.process import WALL_MS
 
+ROUTE = MarkerSender._route
 BROKERS = {
     "log.retention.check.interval.ms": "1000",
     "log.cleaner.backoff.ms": "500",
@@ -57,15 +62,29 @@ class Backups(Tiers):
             for name, value in sizes.items():
                 patch.setattr(module, name, value)
         patch.setattr(rounds, "cut_cluster", self._cut_amid_commits)
+        patch.setattr(MarkerSender, "_route", self._delaying(ROUTE))
+        self.cluster.is_compacted = lambda group: self._image().topics_by_id.get(group[:16]) is self._image().topics.get("both")
         remote = RemoteConfig(url=self.bucket.url, backup_interval_ms=1_500)
         for process in self.cluster.nodes.values():
             process.configure = lambda config: replace(config, remote=remote, kafka={**config.kafka, **BROKERS})
 
-    async def _cut_amid_commits(self, *arguments):
-        for job in self.jobs:
-            job.wake()
-        await asyncio.sleep(0.008)
-        return await cutting.cut_cluster(*arguments)
+    async def _cut_amid_commits(self, ask, image):
+        async def slowly(step):
+            for job in self.jobs:
+                job.wake()
+            await asyncio.sleep(self.random.uniform(0, 0.02))
+            return await ask(step)
+
+        return await cutting.cut_cluster(slowly, image)
+
+    def _delaying(self, route):
+        """Some markers are late, so that a decided transaction can last for a whole cut."""
+
+        def late(sender, delivery):
+            delay_ms = 3_000 if self.random.random() < 0.02 else 0
+            sender._parts.clock.call_later(delay_ms, lambda: route(sender, delivery))
+
+        return late
 
     def play(self, scene):
         cluster = self.cluster
@@ -167,7 +186,7 @@ def faults(backups):
         job.stopped = True
     cluster._heal()
     backups._wait_saved()
-    assert len(backups.checked) > 8 and all(len(job.committed) > 10 for job in backups.jobs) and cluster.counts["killed"]
+    assert len(backups.checked) > 8 and all(len(job.committed) > 5 for job in backups.jobs) and cluster.counts["killed"]
 
     def collected():
         kept = {name for name in bucket.objects if name.startswith("backup/")}
@@ -210,6 +229,19 @@ def stall(backups):
     refuse(backups, None)
     backups._wait("the objects to be deleted", lambda: needed.isdisjoint(bucket.objects))
     backups.check_newest()
+
+
+def leaderless(backups):
+    cluster = backups.cluster
+    cluster.administrator.ask(lambda one: one.node.base.controller.create_topics([NewTopic("alone", 1, 1)], 5_000, False), lambda _: None)
+    backups._wait("the topic", lambda: "alone" in backups._image().topics)
+    backups._wait_saved()
+    process = cluster.nodes[backups._image().topics["alone"].partitions[0].replicas[0]]
+    process.crash("all")
+    backups._wait("the problem", lambda: any("no leader of alone-0" in text for one in backups._serving() for text in shown(one).get(BEHIND, ())))
+    process.start()
+    backups._wait_saved()
+    backups._wait("health", lambda: not any(BEHIND in shown(one) for one in backups._serving()))
 
 
 def shown(process):
@@ -264,7 +296,7 @@ def older_disks(backups):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 @pytest.mark.parametrize(
-    "scene", [pytest.param(stall, marks=pytest.mark.slow), *(pytest.param(one, marks=pytest.mark.long) for one in (faults, older_disks))]
+    "scene", [pytest.param(stall, marks=pytest.mark.slow), *(pytest.param(one, marks=pytest.mark.long) for one in (faults, leaderless, older_disks))]
 )
 def test_every_backup_is_whole(scene, seed, monkeypatch):
     Backups(seed, monkeypatch).play(scene)
@@ -283,6 +315,10 @@ def all_older_objects(self, oldest):
     return [name for number, name in names if number < oldest.number], {name for _, name in names}
 
 
+async def renew_once(self, owner, force=False, renew=Prefix._renew):
+    return owner if owner is not None and self._knows(owner) else await renew(self, owner, force)
+
+
 async def no_offset(*_):
     return 1 << 60
 
@@ -291,19 +327,19 @@ async def no_topics(*_):
     return set()
 
 
-UNCHECKED = (cutting, "check_no_commit", lambda *_: None)
 MUTANTS = {
-    "commits during the cut": (faults, UNCHECKED, (CommitGate, "close", lambda *_: None)),
+    "commits during the cut": (faults, (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
     "decided commits aborted": (
         faults,
-        (source, "MARKERS_MS", 0),
         (cutting, "ClusterCut", lambda image, ends, _: rounds.ClusterCut(image, ends, ())),
     ),
+    "partitions cut before the pause": (faults, (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
     "manifest before its objects": (faults, (saving.Saver, "flush", flush_without_waiting), (rounds.Rounds, "_check_shared", nothing)),
     "objects of earlier backups collected": (faults, (Archive, "garbage", all_older_objects)),
     "tiered records deleted under a stalled backup": (stall, (needs.Needs, "start_offset", no_offset)),
     "tiered topic deleted under a stalled backup": (stall, (needs.Needs, "topics", no_topics)),
-    "a copy owns the prefix": (older_disks, (Prefix, "_knows", lambda *_: True)),
+    "an unknown token is accepted": (older_disks, (prefix, "ClaimPrefix", lambda *fields: ClaimPrefix(*fields[:4], True))),
+    "the owner record is written only once": (older_disks, (Prefix, "_renew", renew_once)),
     "histories joined": (older_disks, (rounds.Rounds, "_history", lambda _: "")),
 }
 
