@@ -27,11 +27,17 @@ from tests.processes import wait_until
 
 TOPICS = ("orders", "__heartbeats")
 COPY, MOVED, CLOSING, BACK, DELETED = "copy", "moved", "closing", "back", "deleted"
+UNSETTLED = {"no_leader", "node_unreachable", "leaderless_partitions", "under_replicated_partitions"}
 FLAGS = "--yes --quiet-for 1ms"
 
 
 def client(cluster):
     return Client(parse_servers(cluster.bootstrap), PATIENCE_S)
+
+
+def is_settled(node):
+    """Whether all partitions have their leaders and replicas."""
+    return UNSETTLED.isdisjoint(problem["code"] for problem in json.loads(node.get("/health")[1]).get("problems", ()))
 
 
 class Topic:
@@ -51,13 +57,14 @@ class Operator:
         self.done = Counter()
         for topic in self.topics:
             with client(old) as connected:
-                topics.create(connected, topic.name, 1, 1, {"retention.ms": "-1"})
+                topics.create(connected, topic.name, 1, len(old.nodes), {"retention.ms": "-1"})
             self.write(topic)
             self.consume(topic)
-        self.mirror(f"create old --from {old.bootstrap}")
+        self.mirror(f"create old --from {old.bootstrap} --replicas {len(new.nodes)}")
 
     def mirror(self, line, succeeds=True):
-        done = CliRunner().invoke(app, f"mirror {line} --admin 127.0.0.1:{self.new.nodes[1].admin} --timeout 60", catch_exceptions=False)
+        admin = self.new.nodes[self.random.choice(list(self.new.nodes))].admin
+        done = CliRunner().invoke(app, f"mirror {line} --admin 127.0.0.1:{admin} --timeout 60", catch_exceptions=False)
         assert succeeds in (None, done.exit_code == 0), f"{line}: {done.output}"
         return done
 
@@ -117,7 +124,11 @@ class Operator:
 
     def kill(self, _):
         cluster = self.random.choice((self.old, self.new))
-        kill_and_start(cluster, [1])
+        self.restart(cluster, [self.random.choice(list(cluster.nodes))])
+
+    def restart(self, cluster, nodes):
+        kill_and_start(cluster, nodes)
+        wait_until("all replicas", lambda: all(map(is_settled, cluster.nodes.values())))
 
     def is_whole(self, topic):
         return topic.state in (COPY, MOVED) and not topic.only_old
@@ -136,24 +147,41 @@ class Operator:
             for one in judged:
                 self.check(self.new, one, one.shared + one.only_new)
 
-    def attempt_revert(self, topic):
+    def attempt_revert(self, topic, node=1):
         body = json.dumps({"name": "old", "topics": topic.name, "quiet_ms": 0, "keep_diverged": True}).encode()
-        request = Request(f"http://127.0.0.1:{self.new.nodes[1].admin}/admin/mirrors/revert", body, {"Content-Type": "application/json"})
+        request = Request(f"http://127.0.0.1:{self.new.nodes[node].admin}/admin/mirrors/revert", body, {"Content-Type": "application/json"})
         with urlopen(request, timeout=PATIENCE_S) as response:
             return json.load(response)
 
-    def interrupt_revert(self, topic):
-        """The node dies as soon as the source has new records, which is usually before the cursor is stored."""
+    def interrupt_revert(self, topic, victims=None):
+        """The leader, the node that was asked, or both die as soon as the source has new records, which is usually before the cursor is stored."""
         self.write(topic)
-        wait_until("the topic to close", lambda: "the topics are being closed" in self.attempt_revert(topic)["waiting"])
+        leader = self.new.wait_leader(topic.name)
+        asked = next((node for node in self.new.nodes if node != leader), leader)
+        victims = victims or self.random.choice((["leader"], ["asked"], ["leader", "asked"]))
+        wait_until("the topic to close", lambda: "the topics are being closed" in self.attempt_revert(topic, asked)["waiting"])
         topic.state = CLOSING
         with client(self.old) as connected, ThreadPoolExecutor(1) as pool:
             before = list_offsets(connected, {(topic.name, 0): -1})
-            attempt = pool.submit(self.attempt_revert, topic)
+            attempt = pool.submit(self.attempt_revert, topic, asked)
             while not attempt.done() and list_offsets(connected, {(topic.name, 0): -1}) == before:
                 pass
-            kill_and_start(self.new, [1])
+            self.restart(self.new, {leader if victim == "leader" else asked for victim in victims})
             assert isinstance(attempt.exception(), OSError | HTTPException | None)
+
+    def cancel(self, topic):
+        """The source keeps the records that it has got. Its groups stay behind until the next revert."""
+        self.mirror(f"revert old --topics {topic.name} --cancel {FLAGS}")
+        topic.state = MOVED
+
+    def abandon(self, topic):
+        """A producer dies inside a transaction, which times out while the topic is being closed."""
+        writer = Producer({"bootstrap.servers": self.new.bootstrap, "transactional.id": "lost", "transaction.timeout.ms": 9000, "log_level": 0})
+        writer.init_transactions(PATIENCE_S)
+        writer.begin_transaction()
+        writer.produce(topic.name, next(self.values))
+        writer.flush()
+        self.revert(topic)
 
     def revert(self, topic):
         line = f"revert old --topics {topic.name} {FLAGS}"
@@ -189,7 +217,7 @@ class Operator:
 ALWAYS = ("write", "promote", "judge", "revert")
 STEPS = {
     COPY: (*ALWAYS, "promote", "promote", "promote", "consume", "alter", "delete", "kill"),
-    MOVED: (*ALWAYS, "write", "transact", "consume", "consume", "write_late", "interrupt_revert", "delete", "kill"),
+    MOVED: (*ALWAYS, "write", "transact", "consume", "consume", "write_late", "interrupt_revert", "interrupt_revert", "abandon", "delete", "kill"),
     CLOSING: (*ALWAYS, "revert"),
     BACK: (*ALWAYS, "consume", "delete", "delete", "delete"),
     DELETED: (*ALWAYS, "revert"),
@@ -197,8 +225,8 @@ STEPS = {
 
 
 @pytest.fixture
-def clusters(tmp_path):
-    with chronik(tmp_path / "old", 1) as old, chronik(tmp_path / "new", 1) as new:
+def clusters(tmp_path, request):
+    with chronik(tmp_path / "old", 1) as old, chronik(tmp_path / "new", getattr(request, "param", 1)) as new:
         yield old, new
         assert new.surprises() == []
 
@@ -214,6 +242,27 @@ def test_a_revert_that_is_interrupted_and_one_after_late_writes(clusters):
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("clusters", [3], indirect=True)
+def test_a_revert_on_three_nodes_with_kills(clusters):
+    operator = Operator(0, *clusters)
+    first, second = operator.topics
+    for step in ("promote", "transact", "consume"):
+        operator.do(step, first)
+    operator.interrupt_revert(first, ["leader"])
+    for step in ("write", "cancel", "judge", "write", "consume"):
+        operator.do(step, first)
+    operator.interrupt_revert(first, ["asked"])
+    for step in ("write", "revert", "write", "delete", "promote"):
+        operator.do(step, first)
+    for step in ("promote", "write", "consume", "abandon"):
+        operator.do(step, second)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("clusters", [3], indirect=True)
 @pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("CHRONIK_OPERATOR_SEEDS", "2"))))
 def test_success_means_that_both_sides_agree(clusters, seed):
     operator = Operator(seed, *clusters)
