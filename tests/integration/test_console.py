@@ -45,8 +45,7 @@ def stored(client, topic, partition=0):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    environment = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3", "CHRONIK_REMOTE_URL": f"file://{tmp_path_factory.mktemp('bucket')}"}
-    made = ProcessCluster(tmp_path_factory.mktemp("console"), environment=environment | {"CHRONIK_REMOTE_BACKUP_INTERVAL": "10s"})
+    made = ProcessCluster(tmp_path_factory.mktemp("console"), environment={"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3"})
     made.nodes[1].environment["CHRONIK_SCHEMA_REGISTRY_PORT"] = str(free_ports(1)[0])
     with made:
         with Client(parse_servers(made.bootstrap), 60) as client:
@@ -389,18 +388,22 @@ def test_mirrors_show_their_topics(console, cluster, tmp_path):
         assert cluster.nodes[1].post("/admin/mirrors/change", name="old-cluster", paused=True)[0] == 200
 
 
-def test_the_bucket_shows_both_tiers_and_the_last_backup(console, client):
+def test_the_bucket_shows_both_tiers_and_the_last_backup(browser, tmp_path):
     tiered = {"remote.storage.enable": "true", "segment.bytes": "1048576", "local.retention.bytes": "1", "retention.ms": "-1"}
-    topics.create(client, "clicks", 2, -1, tiered)
-    for _ in range(6):
-        write(client, "clicks", [bytes(10_000)] * 50, 0)
-    console.open("bucket")
-    expect(console.row("clicks").get_by_role("cell").nth(3)).to_contain_text("MB")
-    console.sees("s ago")
-    console.photograph("bucket")
-    console.row("clicks").get_by_role("link").click()
-    console.sees("First on disk")
-    console.photograph("bucket-topic")
+    with (
+        ProcessCluster(tmp_path, 1, {"CHRONIK_REMOTE_URL": f"file://{tmp_path}/bucket", "CHRONIK_REMOTE_BACKUP_INTERVAL": "2s"}) as cluster,
+        Client(parse_servers(cluster.bootstrap), 60) as client,
+        opened(browser, f"http://127.0.0.1:{cluster.nodes[1].admin}") as console,
+    ):
+        topics.create(client, "clicks", 2, -1, tiered)
+        for _ in range(6):
+            write(client, "clicks", [bytes(10_000)] * 50, 0)
+        console.open("bucket")
+        expect(console.row("clicks").get_by_role("cell").nth(3)).to_contain_text("MB")
+        console.sees("s ago")
+        console.photograph("bucket")
+        console.row("clicks").get_by_role("link").click()
+        console.sees("First on disk")
 
 
 def test_a_browser_gets_the_overview_and_a_program_its_json(console, cluster):

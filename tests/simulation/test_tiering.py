@@ -219,14 +219,10 @@ async def expire_all_uploaded(self, _now_ms):
     return self.partition.tier.end_offset
 
 
-async def forget_deletions(self, names):
-    pass
-
-
 MUTANTS = {
     "objects above the log start deleted": (leader.TierLeader, "sweep", sweep_up_to_the_disks),
     "local retention taken for retention": (leader.TierLeader, "expired_offset", expire_all_uploaded),
-    "expired objects left behind": (store.Store, "delete", forget_deletions),
+    "expired objects left behind": (leader, "parse_name", lambda _: None),
     "commit of a failed upload": (store.Store, "put", put_without_checking),
     "release before the upload": (service, "releasable", lambda partition, *_: partition.high_watermark),
     "live objects taken for orphans": (leader, "orphans", all_old_objects),
