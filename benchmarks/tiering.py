@@ -1,4 +1,4 @@
-"""The targets of tiered storage: `python -m benchmarks.tiering [uploads cold kafka replace objects idle]`. Exits with 1 if one is missed.
+"""The targets of tiered storage: `python -m benchmarks.tiering [TARGET ...]`. Exits with 1 if one is missed.
 
 Nodes, clients and the bucket share one machine and one disk. A cold read misses the caches of the node, but not the page cache of the bucket.
 """
@@ -51,7 +51,8 @@ class TieredChronik(Chronik):
 
     def environment(self, node: int) -> Mapping[str, str]:
         keys = {f"CHRONIK_REMOTE_{name.upper()}": getattr(self._remote, name) for name in ("url", "endpoint", "region", "access_key", "secret_key")}
-        return {**super().environment(node), **{name: value for name, value in keys.items() if value}, "AWS_EC2_METADATA_DISABLED": "true"}
+        keys |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_UNSIGNED_PAYLOAD": "true"}
+        return {**super().environment(node), **{name: value for name, value in keys.items() if value}}
 
     def get(self, path: str, node: int = 1) -> Any:
         with urlopen(f"http://127.0.0.1:{self.ports[node][2]}{path}") as response:
@@ -107,9 +108,9 @@ class Run:
             system.stop()
 
     @contextmanager
-    def _distant_bucket(self) -> Iterator[RemoteConfig]:
+    def _distant_bucket(self, *options: str) -> Iterator[RemoteConfig]:
         (port,) = free_ports(1)
-        server = self._children.start([sys.executable, "-m", "benchmarks.tiering_bucket", str(self._directory), str(port), str(DELAY_MS)])
+        server = self._children.start([sys.executable, "-m", "benchmarks.tiering_bucket", str(self._directory), str(port), str(DELAY_MS), *options])
         remote = RemoteConfig(url="s3://bucket", endpoint=f"http://127.0.0.1:{port}", region="us-east-1", access_key="key", secret_key="secret")
         try:
             wait_until("the bucket", lambda: _requests(remote) >= 0)
@@ -118,9 +119,21 @@ class Run:
             self._children.kill(server)
 
     def uploads(self) -> bool:
-        """A producer at full speed, three replicas, and a directory as the bucket. The order alternates."""
+        """The bucket is a directory on the disk of the nodes, so it takes their CPU time and their bandwidth."""
+        return self._uploads("uploads", self._in_directory)
+
+    def uploads_s3(self) -> bool:
+        """The bucket receives the records and drops them, as if another machine stored them. As over TLS, they are not hashed."""
+        with self._distant_bucket("hollow") as remote:
+            return self._uploads("uploads_s3", remote)
+
+    def _uploads(self, name: str, remote: RemoteConfig) -> bool:
+        """A producer at full speed, and three replicas. The order alternates."""
         megabytes, rates, costs = self._arguments.megabytes, [], []
-        with self._running(TieredChronik(self._children, 3, self._in_directory)) as system:
+        with self._running(TieredChronik(self._children, 3, remote)) as system:
+            _create(system, "warm", TIERED)  # loads the library of the bucket, and the admin API
+            _write(system, "warm", 50)
+            system.wait_released("warm")
             for number in range(self._arguments.rounds):
                 rate, cpu_s = {}, {}
                 for on in (False, True) if number % 2 else (True, False):
@@ -136,7 +149,7 @@ class Run:
                 print(f", {share:.0%} uploaded when the producer ended")
                 rates.append(rate[True] / rate[False])
                 costs.append(cpu_s[True] / cpu_s[False])
-        print(f"uploads: producers keep {median(rates):.2f} of their rate (target: above 0.90); the nodes use {median(costs):.2f} x the CPU time")
+        print(f"{name}: producers keep {median(rates):.2f} of their rate (target: above 0.90); the nodes use {median(costs):.2f} x the CPU time")
         return median(rates) > 0.9
 
     def cold(self) -> bool:
@@ -229,7 +242,7 @@ class Run:
             system.settings = {"log.retention.check.interval.ms": "1000"}
             with self._running(system):
                 _create(system, "idle", {"remote.storage.enable": "true", "local.retention.ms": "1", "segment.ms": "1000"}, 100)
-                producer = Producer({"bootstrap.servers": system.bootstrap})
+                producer = Producer({"bootstrap.servers": system.bootstrap, "log_level": 0})
                 for partition in range(100):
                     producer.produce("idle", b"once", partition=partition)
                 producer.flush(60)
@@ -255,7 +268,7 @@ def _create(system: ProcessSystem, topic: str, settings: Mapping[str, str], part
 
 def _write(system: ProcessSystem, topic: str, megabytes: int) -> float:
     """Return the MB/s."""
-    producer = Producer({"bootstrap.servers": system.bootstrap, "enable.idempotence": True, "on_delivery": _check_delivery})
+    producer = Producer({"bootstrap.servers": system.bootstrap, "enable.idempotence": True, "log_level": 0, "on_delivery": _check_delivery})
     producer.produce(topic, b"warm")
     producer.flush(30)
     start = time.perf_counter()
@@ -289,7 +302,7 @@ def _read(system: ProcessSystem, topic: str, megabytes: int) -> float:
 
 
 def main() -> None:
-    targets = ("uploads", "cold", "kafka", "replace", "objects", "idle")
+    targets = ("uploads", "uploads_s3", "cold", "kafka", "replace", "objects", "idle")
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("targets", nargs="*", default=targets, help=f"of {', '.join(targets)}; by default all")
     parser.add_argument("--megabytes", type=int, default=500, help="of each topic; more than 150, so that the cache does not help")

@@ -1,4 +1,6 @@
-"""Enough of S3 for `benchmarks/tiering.py`, on loopback, with a delay before each response: `python -m benchmarks.tiering_bucket DIRECTORY PORT MS`.
+"""Enough of S3 for `benchmarks/tiering.py`, on loopback, with a delay before each response.
+
+`python -m benchmarks.tiering_bucket DIRECTORY PORT MS [hollow]`. A hollow bucket stores only the ends of objects, where their indexes are.
 
 It takes little CPU time, which MinIO would take from the nodes. It checks no keys. `GET /requests` returns the number of other requests.
 """
@@ -12,13 +14,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+PIECE_BYTES = 100_000
+
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 256
 
-    def __init__(self, directory: Path, port: int, delay_s: float) -> None:
+    def __init__(self, directory: Path, port: int, delay_s: float, hollow: bool) -> None:
         super().__init__(("127.0.0.1", port), Handler)
-        self.directory, self.delay_s, self.requests = directory, delay_s, 0
+        self.directory, self.delay_s, self.hollow, self.requests = directory, delay_s, hollow, 0
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Nodes are killed with open connections."""
@@ -48,11 +52,16 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
     def do_PUT(self) -> None:
-        data, file = self.rfile.read(int(self.headers["Content-Length"])), self._file()
+        size, skipped = int(self.headers["Content-Length"]), 0
+        while self.server.hollow and size - skipped > 2 * PIECE_BYTES and (piece := self.rfile.read(PIECE_BYTES)):
+            skipped += len(piece)
+        data, file = self.rfile.read(size - skipped), self._file()
         if self.headers["If-None-Match"] and file.exists():
             return self._reply(412)
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(data)
+        with file.open("wb") as target:
+            target.seek(skipped)
+            target.write(data)
         return self._reply(200)
 
     def do_DELETE(self) -> None:
@@ -92,4 +101,4 @@ def _listing(bucket: Path, prefix: str, folders: bool) -> str:
 
 
 if __name__ == "__main__":
-    Server(Path(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]) / 1000).serve_forever()
+    Server(Path(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]) / 1000, "hollow" in sys.argv[4:]).serve_forever()
