@@ -17,6 +17,8 @@ from broker.records.control import markers_of
 from broker.records.reader import read_batch
 from broker.replicas.forced_recovery import read_image
 from broker.tiering.objects import check_bytes, unpack_index
+from raft.core.membership import decode
+from raft.core.replica_id import ZERO
 from tests.memory_filesystem import MemoryFileSystem
 from wal.entry import META_GROUP, EntryKind
 from wal.logs.store import WalStore
@@ -36,13 +38,15 @@ class Restored(NamedTuple):
 
 
 def restored(archive, manifest=None):
-    files, config = MemoryFileSystem(Random(0)), NodeConfig(1, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
+    files, config = MemoryFileSystem(Random(0)), NodeConfig(0, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         store.access.ranges = True
         restore(archive, manifest or archive.newest(), store, config, "cd" * 16)
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {})
+        assert all(one.first_voters == (ZERO,) for topic in found.image.topics.values() for one in topic.partitions)
         for group, log in store.groups.items():
+            assert set(decode(log.configurations[-1][1]).members) == {ZERO}  # the replica id of node 0, the chart's first pod
             if group == META_GROUP:
                 continue
             found.records[group], found.starts[group] = {}, 0

@@ -36,6 +36,7 @@ from broker.settings.live import static_settings
 from broker.tiering.store import CACHE_BYTES, Store
 from raft.api import Clock, Group
 from raft.core.membership import encode, simple
+from raft.core.replica_id import replica_of
 from wal.api import AppliedState, GroupLog, StartState, WalStore
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
 
@@ -52,7 +53,7 @@ def restore(
 ) -> set[str]:
     """Returns the URLs at which tiered records stay. Everything is fsynced by then. `claim`: see `take_over`. Raises BackupError."""
     tiered: list[Partition] = []
-    image, voters, term = saved_image(manifest), encode(simple([config.node_id])), manifest.term + TERMS_AHEAD
+    image, voters, term = saved_image(manifest), encode(simple([replica_of(config.node_id)])), manifest.term + TERMS_AHEAD
     meta = store.create_group(META_GROUP, META_TOPIC, voters)
     _write(store)  # from now on, no node takes the directory for an empty one
     defaults = static_settings(config)
@@ -99,7 +100,7 @@ def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Seque
         for turn, one in enumerate(topic.partitions, number):
             nodes = [own, *(others[(turn + step) % len(others)] for step in range(min(len(one.replicas) - 1, len(others))))]
             first = turn % len(nodes)
-            partitions.append(replace(one, replicas=(*nodes[first:], *nodes[:first]), first_voters=(own,), original=(), leaving=()))
+            partitions.append(replace(one, replicas=(*nodes[first:], *nodes[:first]), first_voters=(replica_of(own),), original=(), leaving=()))
         return replace(topic, partitions=tuple(partitions))
 
     image = replace(image, brokers={}, replica_generations={}, removals={}, deleting={}, trash={}, tasks={}, answers={}, lost=frozenset())
