@@ -26,7 +26,13 @@ from client.values.text import quoted
 from raft.address import join_address
 
 _VOTERS, _BOOTSTRAP = "controller.quorum.voters", "controller.quorum.bootstrap.servers"
-_AUTHORIZERS = ("", "StandardAuthorizer", "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "kafka.security.authorizer.AclAuthorizer")
+_AUTHORIZERS = (
+    "",
+    "StandardAuthorizer",
+    "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "kafka.security.authorizer.AclAuthorizer",
+    "kafka.security.auth.SimpleAclAuthorizer",
+)
 _WILDCARDS = ("", "0.0.0.0", "::")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -18,6 +19,7 @@ _SHORT_FORM = {"oauth.jwks_url": JWKS_URL, "oauth.issuer": ISSUER, "oauth.audien
 USER_VARIABLES = ("KAFKA_CLIENT_USERS", "KAFKA_CLIENT_PASSWORDS")
 NODE_VARIABLES = ("KAFKA_CONTROLLER_USER", "KAFKA_CONTROLLER_PASSWORD", "KAFKA_INTER_BROKER_USER", "KAFKA_INTER_BROKER_PASSWORD")
 """Bitnami's image writes its JAAS file from these and `USER_VARIABLES`."""
+_MADE_BY_BITNAMI = "/opt/bitnami/kafka/config/kafka_jaas.conf"
 _JAAS_OPTION = re.compile(r"""-Djava\.security\.auth\.login\.config==?("[^"]+"|'[^']+'|[^\s"']+)""")
 _PROPERTY = re.compile(r"(?<!\S)-D([^\s=]+)=(\S*)")
 
@@ -64,6 +66,8 @@ class JaasFile:
     def __init__(self, env: Mapping[str, str]) -> None:
         found = _JAAS_OPTION.findall(env.get("KAFKA_OPTS", ""))
         self.path = re.sub(r"\Afile:(//)?", "", bare(found[-1])) if found else ""
+        if self.path == _MADE_BY_BITNAMI and not os.path.lexists(self.path) and any(map(env.get, (*USER_VARIABLES, *NODE_VARIABLES))):
+            self.path = ""
         self.used = False
         self._env = env
         self._properties = {name: bare(value) for name, value in _PROPERTY.findall(env.get("KAFKA_OPTS", ""))}

@@ -30,7 +30,7 @@ def loaded(tmp_path):
     return lambda more, env={}: load({"kafka_setup": True, "data_dir": str(tmp_path / "data")}, env, None, CLUSTER | more)
 
 
-@pytest.mark.parametrize("acls", [{}, {"authorizer.class.name": "StandardAuthorizer"}])
+@pytest.mark.parametrize("acls", [{}, {"authorizer.class.name": "kafka.security.auth.SimpleAclAuthorizer"}])
 def test_only_the_own_user_and_super_users_are_nodes(loaded, acls):
     settings = loaded({ENTRY: USERS, "super.users": "User:two; User:other"} | acls)
     config = node_config(settings)
@@ -50,6 +50,7 @@ def test_the_login_of_the_controller_listener_comes_first(loaded, tmp_path):
 
 def test_the_variables_of_bitnami(loaded):
     env = {"KAFKA_INTER_BROKER_USER": "a", "KAFKA_INTER_BROKER_PASSWORD": "b", "KAFKA_CONTROLLER_USER": "c", "KAFKA_CONTROLLER_PASSWORD": "d"}
+    env["KAFKA_OPTS"] = "-Djava.security.auth.login.config=/opt/bitnami/kafka/config/kafka_jaas.conf"  # the image would write it
     assert [loaded(more, env).peers.passwords for more in ({}, BOTH)] == [{"a": "b"}, {"c": "d"}]
 
 
