@@ -21,6 +21,7 @@ from broker.network.limits import ConnectionLimits
 from broker.network.listener import KafkaListener
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.diagnostics import Diagnostics
+from broker.node.administration.first_topics import FirstTopics
 from broker.node.administration.gateway_host import GatewayHost
 from broker.node.administration.internal_replicas import InternalReplicas
 from broker.node.administration.kafka_requests import Administration
@@ -169,7 +170,9 @@ class Node:
         self.health.replacement = replacement
         self._movement.loads = Loads(member.replicas.by_id)
         self._spreading = Spreading(base, self.health, self._movement)
-        jobs = (runner.run, replacement.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
+        first_topics = FirstTopics(base)
+        jobs = (runner.run, replacement.run, first_topics.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
+        await first_topics.create()  # before the first client can ask for them
         self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)

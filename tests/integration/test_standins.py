@@ -29,6 +29,7 @@ def ports(tmp_path_factory):
         "KAFKA_AUTHORIZER_CLASS_NAME": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "KAFKA_SUPER_USERS": "User:ANONYMOUS",
         "KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS": "1",
+        "KAFKA_CREATE_TOPICS": "first.a:2:1:compact,first.b:1:3",
         "KAFKA_LOG_DIRS": str(tmp_path_factory.mktemp("data")),
     }
     with subprocess.Popen([*chronik.program(), "start", "--admin-host", "127.0.0.1", "--admin-port", str(admin)], env=os.environ | variables) as node:
@@ -69,6 +70,11 @@ def test_health_checks_fail_without_a_node(run, line, monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert "no broker can be reached" in run(line, 1, port=closed.getsockname()[1])
+
+
+def test_the_topics_of_the_variable_exist_if_there_are_nodes_for_them(run):
+    assert run("kafka-topics --list --topic first.*") == "first.a\n"
+    assert "PartitionCount: 2\tReplicationFactor: 1\tConfigs: cleanup.policy=compact\n" in run("kafka-topics --describe --topic first.a")
 
 
 def test_topics(run):
