@@ -122,7 +122,12 @@ class Tiers(Mistakes):
     def outage(self):
         """All workers hang, and only then do the disks fill up."""
         self.bucket.failure_rate = 0
-        self._set({"remote.storage.enable": "true", "segment.ms": "1000"})
+        self._set({"remote.storage.enable": "true"})
+        self._until(lambda one: one.config.tiered)
+        for (producer,) in self.cluster.topics.values():
+            process = self.cluster.leader_for_clients(producer.group)
+            assert [self._list_offset(process, process.partitions[producer.group], which) for which in (-5, -6)] == [-1, 0]
+        self._set({"segment.ms": "1000"})
         self._until(lambda one: one.tier.end_offset)
         self.scheduler.run_until(self.scheduler.now_us + 2 * SECOND_US)
         self.bucket.hangs = True

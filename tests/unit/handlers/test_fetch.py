@@ -8,7 +8,7 @@ import pytest
 
 from broker.errors import ErrorCode
 from broker.handlers import fetch
-from broker.partition.api import CHUNKS_MAX, ReadResult
+from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
 from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
 
@@ -161,6 +161,14 @@ def test_errors_are_returned_without_waiting(world: World) -> None:
 def test_a_disk_error_is_returned_as_a_retriable_error(world: World, version: int, code: ErrorCode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log(world), "_read", lambda *_: ReadResult(ErrorCode.KAFKA_STORAGE_ERROR))
     assert flat(world.client().call(request(("events", 0, 0)), FetchResponse, version)) == [("events", 0, code, b"")]
+
+
+def test_a_slow_bucket_is_no_error_and_holds_back_no_other_partition(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    (stored,) = put(log(world, 1), b"a")
+    monkeypatch.setattr(log(world), "_read", lambda *_: ReadResult(SLOW, (), 0, 9, 9, 0))
+    response = world.client().call(request(("events", 0, 0), ("events", 1, 0)), FetchResponse, 12)
+    assert flat(response) == [("events", 0, 0, b""), ("events", 1, 0, stored)]
+    assert response.responses[0].partitions[0].high_watermark == 9
 
 
 @pytest.mark.parametrize(("epoch", "code"), [(2, ErrorCode.FENCED_LEADER_EPOCH), (3, 0), (4, ErrorCode.UNKNOWN_LEADER_EPOCH)])
