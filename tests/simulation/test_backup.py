@@ -340,7 +340,7 @@ MUTANTS = {
     "tiered topic deleted under a stalled backup": (stall, (needs.Needs, "topics", no_topics)),
     "an unknown token is accepted": (older_disks, (prefix, "ClaimPrefix", lambda *fields: ClaimPrefix(*fields[:4], True))),
     "the owner record is written only once": (older_disks, (Prefix, "_renew", renew_once)),
-    "histories joined": (older_disks, (rounds.Rounds, "_history", lambda _: "")),
+    "histories joined": (older_disks, (rounds.Rounds, "_history", lambda _: ""), (saving, "continues", lambda chain, *_: chain.start is None)),
 }
 
 
