@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from broker.config import NetworkConfig, Peers, TlsConfig, single_node
 from broker.io.links import grpc_network
+from broker.security.node_certificates import name_in
 from cli.certificates import folder
 from cli.certificates.authority import read_authority
 from cli.config import ConfigError, load, node_config
@@ -161,16 +162,17 @@ async def test_sasl_ssl_between_nodes_needs_both_tls_and_the_password(made):
 
 async def test_without_the_check_of_host_names_the_authority_still_counts(made):
     authority, networks = make_authority(made, "own"), {}
+    assert name_in(ssl.PEM_cert_to_DER_cert(authority.read_text())) == "own"
     off = "ssl.endpoint.identification.algorithm="
     for name, signer, hosts, line in (
         ("wildcard", authority, "DNS:*.example.org", off),
-        ("no host", authority, "email:a@example.org", off),
+        ("elsewhere", authority, "IP:10.0.0.1", off),
         ("strict", authority, "IP:::1", ""),
         ("stranger", make_authority(made, "other"), "DNS:a", off),
     ):
         store = make_pkcs12(make_certificate(signer, name, hosts)[0], "secret")
         networks[name] = of_kafka(made, store.name, f"ssl.truststore.location={authority}\n{line}")
-    assert await who_reaches_whom(made, networks) == {*permutations(("wildcard", "no host")), ("wildcard", "strict"), ("no host", "strict")}
+    assert await who_reaches_whom(made, networks) == {*permutations(("wildcard", "elsewhere")), ("wildcard", "strict"), ("elsewhere", "strict")}
 
 
 async def test_a_cluster_moves_to_logins_in_steps(made):
