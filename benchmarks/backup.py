@@ -60,7 +60,7 @@ class BackupRun(Run):
                     return count
 
                 write()
-                wait_until("a backup", archive.newest, 120, 1)
+                wait_until("a backup", lambda: archive.newest() is not None, 120, 1)
                 wait_quiet()
                 first, objects, before = archive.newest(), len(archive.bucket.list(DATA)), _requests(remote)
                 write()
