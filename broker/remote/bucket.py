@@ -6,6 +6,7 @@ obstore does not survive a fork, so it is imported when a bucket is opened.
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -56,8 +57,11 @@ class Bucket:
         """Store an object unless it exists, and return whether it holds `data` now. Rivals must therefore write different bytes."""
         with self._request("write", name):
             try:
-                self._store.put(name, data, mode="create")
-            except self._exists:
+                if self._directory is None:
+                    self._store.put(name, data, mode="create")
+                else:
+                    _create_file(self._directory / name, data)
+            except (self._exists, FileExistsError):
                 if self.get(name) != data:  # our own request may have been repeated after a lost reply
                     return False
             self._flush(name)
@@ -111,6 +115,20 @@ class Bucket:
                 reason = reason.replace(secret, "[hidden]")
             kind = MissingObject if verb == "read" and isinstance(error, FileNotFoundError) else BucketError
             raise kind(f"cannot {verb} {self.url}/{name}: {reason}") from None
+
+
+def _create_file(path: Path, data: bytes) -> None:
+    """obstore links a file before it is durable, so a power cut could leave an empty owner record or manifest. It lists no name with #NUMBER."""
+    aside = path.with_name(f"{path.name}#{secrets.randbits(48)}")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        with aside.open("xb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())  # noqa: TID251 - a failure here is one of the bucket, not of the log
+        os.link(aside, path)
+    finally:
+        aside.unlink(missing_ok=True)
 
 
 def _s3_options(config: RemoteConfig) -> dict[str, str]:

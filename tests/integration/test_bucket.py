@@ -57,6 +57,13 @@ def failure(call, *arguments):
     return ""
 
 
+def test_a_created_file_is_durable_before_it_is_listed(tmp_path, monkeypatch):
+    bucket, synced = open_bucket(RemoteConfig(url=f"file://{tmp_path}")), []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_size, len(bucket.list()))))
+    assert bucket.create("owners/1", b"record")
+    assert synced[0] == (6, 0) and os.listdir(tmp_path / "owners") == ["1"]
+
+
 def test_random_steps_match_a_dictionary(bucket):
     rng, model = random.Random(1), {}
     for _ in range(50):
