@@ -32,6 +32,12 @@ def remote_routes(operations: ClusterOperations) -> APIRouter:
         """Download and check a few blocks of a partition. Continue at `next_offset`."""
         return answer(await operations.remote.verify(topic, partition, offset))
 
+    @routes.get("/verify-backup")
+    @needs(READ)
+    async def verify_backup(after: Annotated[str, Query(max_length=200)] = "") -> Response:
+        """Download and check a few objects of the newest backup. Continue after `next` until it is empty."""
+        return answer(await operations.remote.verify_backup(after))
+
     @routes.post("/take-over")
     @needs(CHANGE)
     async def take_over_remote(body: TakeOver | None = None) -> Response:

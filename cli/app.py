@@ -164,7 +164,7 @@ def start(
         from cli import restore
         from cli.config import node_config
 
-        restore.run(node_config(settings), restore_from, take_over)
+        restore.run(node_config(settings), restore_from, take_over, asks_seeds=True)
     elif take_over:
         from cli.exits import Exit, StartError
 

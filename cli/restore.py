@@ -22,6 +22,7 @@ from broker.remote.bucket import BucketError, open_bucket
 from cli import file_modes
 from cli.config.kafka_directories import has_data, mark
 from cli.exits import Exit, StartError
+from cli.restore_seeds import wait_for_empty_seeds
 from cli.start import check_not_kafkas, prepare_directory
 from wal.errors import WalError
 from wal.filesystem import RealFileSystem
@@ -32,8 +33,11 @@ from wal.settings import WalSettings
 REPORT_FILE = "restored.txt"
 
 
-def run(config: NodeConfig, url: str, takes_over: bool = False) -> None:
-    """Restore, if this node creates the cluster and has not done so yet. Writes to the bucket only if it `takes_over`. Raises StartError."""
+def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool = False) -> None:
+    """Restore, if this node creates the cluster and has not done so yet. Writes to the bucket only if it `takes_over`. Raises StartError.
+
+    `asks_seeds`: the other seeds are started independently, and may have a cluster already.
+    """
     directory, creator = config.data_dir, min((seed.node_id for seed in config.seeds), default=config.node_id)
     report, heading = directory / REPORT_FILE, f"Restored from {url}\n"
     if creator < 0:
@@ -60,6 +64,9 @@ def run(config: NodeConfig, url: str, takes_over: bool = False) -> None:
         manifest = archive.newest()
         if manifest is None:
             raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
+        if asks_seeds:
+            wait_for_empty_seeds(config)
+            manifest = archive.newest() or manifest  # the wait may have been long
         if (size_bytes := manifest.size_bytes()) > (free_bytes := shutil.disk_usage(directory).free):
             raise BackupError(f"the backup has {size_bytes:,} bytes, but {directory} has room for {free_bytes:,}; give this node a larger disk")
         cluster_id, claim = secrets.token_hex(16), None
@@ -95,10 +102,14 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: 
 
 def describe(manifest: Manifest, prefixes: set[str], taken_over: bool) -> str:
     image = saved_image(manifest)
-    lost = [f"{topic.name}-{one.partition}" for topic in image.topics.values() for one in topic.partitions if one.group_id in image.lost]
+    lost = {
+        f"{topic.name}-{one.partition}": one.group_id for topic in image.topics.values() for one in topic.partitions if one.group_id in image.lost
+    }
     moment = f"{datetime.fromtimestamp(manifest.time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
     lines = [f"Saved at {moment}, with these faults:" if lost else f"Complete up to {moment}. No transaction is torn."]
-    lines += [f"{name} is empty, because it was lost before the backup." for name in lost]
+    for name, group in lost.items():
+        state = "is as in the last backup that had it" if group in manifest.chains else "is empty"
+        lines.append(f"{name} {state}, because it was lost in a forced recovery.")
     lines += [f"Tiered records stay in {url}, so keep it. Their objects exist; kraft-ctl remote verify reads them." for url in sorted(prefixes)]
     if taken_over:
         lines.append("The old cluster can no longer change the bucket.")

@@ -101,6 +101,10 @@ def data_name(number: int, unique: bytes) -> str:
     return f"{DATA}{number:0{_NUMBER_DIGITS}}-{unique[:12].hex()}"
 
 
+def manifest_name(number: int) -> str:
+    return f"{MANIFESTS}{number:0{_NUMBER_DIGITS}}"
+
+
 def _seal(value: Manifest | Progress) -> bytes:
     data = MAGIC + msgspec.msgpack.encode(value)
     return data + crc32c(data).to_bytes(4, "little")
@@ -130,9 +134,12 @@ class Archive:
         manifests = self._numbered(MANIFESTS)
         return self._unseal(manifests[-1][1], Manifest) if manifests else None
 
+    def manifest(self, number: int) -> Manifest:
+        return self._unseal(manifest_name(number), Manifest)
+
     def publish(self, manifest: Manifest) -> None:
         """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
-        created = self.bucket.create(f"{MANIFESTS}{manifest.number:0{_NUMBER_DIGITS}}", _seal(manifest))
+        created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
         if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
             raise BackupError("another node has made a newer backup")
 

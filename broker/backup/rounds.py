@@ -17,6 +17,7 @@ import msgspec
 from broker.backup.archive import Archive, BackupError, Chain, Manifest, Progress
 from broker.backup.cutting import ClusterCut, cut_cluster
 from broker.backup.source import Request, Response, Step, place_of
+from broker.backup.verifying import Verified, Verifier
 from broker.metadata.builder import image_records
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.prefixes import origin_of
@@ -48,6 +49,18 @@ class RoundContext:
     new_id: Callable[[], bytes]
 
 
+def _lost_chains(image: MetadataImage, last: Manifest | None) -> dict[bytes, Chain]:
+    """The backup may have the only copy of partitions that were lost in a forced recovery. It keeps them until their topics are deleted."""
+    if last is None or not image.lost:
+        return {}
+    groups = (one.group_id for topic in image.topics.values() for one in topic.partitions)
+    return {group: last.chains[group] for group in groups if group in image.lost and group in last.chains}
+
+
+def _without(names: set[str], chains: dict[bytes, Chain]) -> dict[bytes, Chain]:
+    return {group: chain for group, chain in chains.items() if names.isdisjoint(chain.object_names())}
+
+
 class Rounds:
     """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated."""
 
@@ -63,7 +76,8 @@ class Rounds:
         self._metadata = -1, b""
         self._oldest: tuple[int, Manifest] | None = None
         self._collected = 0
-        self._missing: set[str] = set()
+        self.unusable: set[str] = set()  # objects of `last` that are missing or damaged
+        self._verifier = Verifier(context.store)
 
     async def run(self) -> None:
         """Save everything that is committed now. Makes no request to the bucket if nothing has changed. Raises BackupError and BucketError."""
@@ -97,9 +111,17 @@ class Rounds:
             unneeded, found = await self._store.call(lambda bucket: Archive(bucket).garbage(oldest))
             if missing := last.object_names() - found:
                 log.error("%s and %d more objects of the backup are gone; their partitions are uploaded again", min(missing), len(missing) - 1)
-                self._missing = missing
+                self.unusable |= missing
             await self._store.delete(unneeded)
             self._collected, self._oldest = oldest.number, None
+
+    async def verify(self, after: str) -> Verified:
+        """Check the next objects of the newest backup. The next backup replaces those that are unusable."""
+        if self.last is None:
+            return Verified(errors=["this controller knows no backup yet; see kraft-ctl remote status"])
+        found = await self._verifier.step(self.last, after)
+        self.unusable |= found.unusable
+        return found
 
     def _history(self) -> str:
         """Chains are continued only within one history. A forced recovery changes the cluster's id."""
@@ -131,15 +153,17 @@ class Rounds:
             self._progress = Progress(last.number + 1 if last else 1, history, {})
         attempt, time_ms, cut = await self._cut()
         saved = last.chains if last is not None and last.history == history else {}
-        if self._missing:
-            saved = {group: chain for group, chain in saved.items() if not chain.object_names() & self._missing}
+        lost = _lost_chains(cut.image, last)
+        if unusable := set(self.unusable):
+            saved, lost = _without(unusable, saved), _without(unusable, lost)
+            self._progress = Progress(self._progress.number, history, _without(unusable, self._progress.chains))
         progress, work = self._progress, dict[int, dict[bytes, Chain]]()
         for group, end in cut.ends.items():
             chain = progress.chains.get(group) or saved.get(group, Chain())
             if end.last_index and (group in progress.chains or (chain.term, chain.index) != end[:2]):
                 work.setdefault(end.broker, {})[group] = chain
         metadata = self._encode(cut.image)
-        if work or last is None or (history, metadata, cut.committed) != (last.history, last.metadata, last.committed):
+        if work or unusable or last is None or (history, metadata, cut.committed) != (last.history, last.metadata, last.committed):
             request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), progress.number, time_ms, self.complete_ms)
             results = await asyncio.gather(*(self._save(request, broker, some) for broker, some in work.items()), return_exceptions=True)
             for result in results:
@@ -149,10 +173,11 @@ class Rounds:
             if obstacle := next(filter(None, map(str, results)), "") or self._outdated(cut.image, history, time_ms):
                 self.obstacle = obstacle
                 return False
-            chains = {group: progress.chains.get(group) or saved.get(group, Chain()) for group in cut.ends}
-            term = max((end.term for end in cut.ends.values()), default=0)
+            chains = lost | {group: progress.chains.get(group) or saved.get(group, Chain()) for group in cut.ends}
+            term = max([end.term for end in cut.ends.values()] + [chain.term for chain in lost.values()], default=0)
             origin = origin_of(context.image())
             await self._publish(Manifest(progress.number, origin, history, time_ms, term, metadata, chains, cut.committed))
+            self.unusable -= unusable
         self.complete_ms = time_ms
         return True
 
@@ -173,7 +198,7 @@ class Rounds:
 
     async def _publish(self, manifest: Manifest) -> None:
         await self._store.call(lambda bucket: Archive(bucket).publish(manifest))
-        self.last, self.size_bytes, self._missing, self._unnoted = manifest, manifest.size_bytes(), set(), False
+        self.last, self.size_bytes, self._unnoted = manifest, manifest.size_bytes(), False
         if self._noted:
             self._noted = False
             await asyncio.gather(self._store.call(lambda bucket: Archive(bucket).drop_progress(manifest.number)), return_exceptions=True)

@@ -1,4 +1,4 @@
-"""`kraft-ctl remote`: the records of tiered topics in the bucket."""
+"""`kraft-ctl remote`: the records of tiered topics and the backup in the bucket."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit
 from cli.ctl.membership import YesFlag
 from cli.ctl.output import table
 
-app = typer.Typer(help="Show and verify tiered topics.", rich_markup_mode=None, no_args_is_help=True)
+app = typer.Typer(help="Show and verify tiered topics and the backup.", rich_markup_mode=None, no_args_is_help=True)
 
 PATH = "/admin/remote"
 COLUMNS = {
@@ -38,18 +38,39 @@ def _state(session: Session, topic: str) -> tuple[Any, list[str]]:
     return found, [f"{name}: its leader has not answered; see kraft-ctl health" for name in found["unknown"]]
 
 
+def _backup_state(backup: Any) -> tuple[str, bool]:
+    """Return a description, and whether it is a problem."""
+    if backup is None:
+        return "unknown, because the controller has not answered", True
+    if not backup["interval_ms"]:
+        return "off (remote.backup_interval)", False
+    saved = "none yet" if backup["age_ms"] is None else f"complete up to {backup['age_ms'] // 1000} s ago, {backup['size_bytes']:,} bytes"
+    return "; ".join(filter(None, (saved, backup["problem"]))), backup["age_ms"] is None or bool(backup["problem"])
+
+
+def _verify_backup(session: Session) -> tuple[int, list[str]]:
+    size_bytes, errors, after = 0, list[str](), ""
+    while True:
+        step = session.admin().get(f"{PATH}/verify-backup?{urlencode({'after': after})}")
+        size_bytes, after = size_bytes + step["size_bytes"], step["next"]
+        errors += [f"backup: {error}" for error in step["errors"]]
+        if not after:
+            return size_bytes, errors
+
+
 @command(app, "status", ADMIN_READ)
 def status(session: Session, topic: Topic = "") -> Answer:
     """Show what is on the disks and in the bucket."""
     found, errors = _state(session, topic)
     rows = [{**row, "note": row["error"] or row["paused"]} for row in found["partitions"]]
-    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *table(rows, COLUMNS), *errors]
-    return Answer(found, lines, Exit.FAILED if errors or any(row["error"] for row in rows) else Exit.OK)
+    backup, failing = _backup_state(found["backup"])
+    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *([] if topic else [f"Backup: {backup}"]), *table(rows, COLUMNS), *errors]
+    return Answer(found, lines, Exit.FAILED if errors or (failing and not topic) or any(row["error"] for row in rows) else Exit.OK)
 
 
 @command(app, "verify", ADMIN_READ)
 def verify(session: Session, topic: Topic = "") -> Answer:
-    """Download and check all tiered records."""
+    """Download and check all tiered records, and without a topic also the backup."""
     found, errors = _state(session, topic)
     size_bytes = 0
     for row in found["partitions"]:
@@ -61,6 +82,9 @@ def verify(session: Session, topic: Topic = "") -> Answer:
                 raise CommandError(Exit.FAILED, f"topic {row['topic']} was replaced during the check; run it again")
             offset, size_bytes = step["next_offset"], size_bytes + step["size_bytes"]
             errors += [f"{row['topic']}-{row['partition']}: {error}" for error in step["errors"]]
+    if not topic and (found["backup"] is None or found["backup"]["interval_ms"]):
+        backup_bytes, backup_errors = _verify_backup(session)
+        size_bytes, errors = size_bytes + backup_bytes, errors + backup_errors
     errors, count = list(dict.fromkeys(errors)), len(found["partitions"])
     summary = f"Partitions: {count}, bytes checked: {size_bytes:,}, problems: {len(errors)}"
     return Answer({"partitions": count, "size_bytes": size_bytes, "errors": errors}, [*errors, summary], Exit.FAILED if errors else Exit.OK)

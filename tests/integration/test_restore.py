@@ -73,6 +73,10 @@ def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store)
                 end(60)
             writer.send_offsets_to_transaction([TopicPartition("orders", 0, 200)], group.consumer_group_metadata(), 60)
         wait_saved(cluster, archive)
+        archive.bucket.delete([gone := min(archive.newest().chains.values(), key=lambda chain: -chain.end_offset).pieces[0].name])
+        assert gone in test_mirror.ctl(cluster, "remote verify", code=1)
+        wait_until("the repair", lambda: "problems: 0" in test_mirror.ctl(cluster, "remote verify"))
+        wait_until("a good status", lambda: "Backup: complete up to" in test_mirror.ctl(cluster, "remote status"))
         cluster.nodes[1].kill()
         produce(producer_of(cluster), "orders", values[300:])
         wait_saved(cluster, archive)
@@ -99,6 +103,11 @@ def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store)
             assert group.committed([TopicPartition("orders", 0)], 60)[0].offset == 123
         admin, resource = AdminClient({"bootstrap.servers": cluster.bootstrap}), ConfigResource("topic", "orders")
         assert admin.describe_configs([resource])[resource].result(30)["segment.bytes"].value == "1048576"
+        first.kill()  # it loses its disk, and nobody has removed the flags
+        shutil.rmtree(first.directory / "data")
+        first.flags.append("--take-over")
+        first.start()
+        assert first.process.wait(60) == 2 and "nothing is restored" in first.log_tail()
         assert cluster.surprises() == []
     assert archive.bucket.list() == objects
 
@@ -189,6 +198,7 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
         (tmp_path / "bucket").touch()
         produce(producer_of(cluster), "ticks", [b"unsaved"])
         wait_until("the warning", lambda: "no backup for" in cluster.nodes[1].get("/health")[1], 60)
+        assert "no backup for" in test_mirror.ctl(cluster, "remote status", code=1)
         (tmp_path / "bucket").unlink()
         (tmp_path / "away").rename(tmp_path / "bucket")
         wait_until("the next backup", lambda: "no backup for" not in cluster.nodes[1].get("/health")[1], 60)

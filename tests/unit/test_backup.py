@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from crc32c import crc32c
 
-from broker.backup import rounds, saving
+from broker.backup import rounds, saving, verifying
 from broker.backup.archive import DATA, MANIFESTS, PROGRESS, Archive, BackupError, read_entries
 from broker.backup.cutting import cut_cluster
 from broker.backup.rounds import KEPT_MS, RoundContext, Rounds
@@ -22,7 +22,7 @@ from broker.metadata.builder import ImageBuilder, topic_image
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.prefixes import ClaimPrefix
-from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, ProducerIdBlock, TopicCreated
+from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, PrefixClaimed, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, encode_command
 from broker.records.builder import build_batch
@@ -31,6 +31,7 @@ from broker.remote.bucket import BucketError, MissingObject, Stored
 from broker.security.acls import Acl
 from broker.security.credentials import Credential
 from broker.tiering.store import Store
+from cli.restore import describe
 from raft.core.membership import encode, simple
 from tests.memory_filesystem import MemoryFileSystem
 from tests.restored import SMALL, restored
@@ -285,6 +286,47 @@ def test_a_deleted_object_is_uploaded_again(world):
     world.save(after_ms=KEPT_MS)
     world.save()
     assert world.restored() == world.model
+
+
+def verified(world):
+    errors, after = [], ""
+    while True:
+        step = asyncio.run(world.rounds[0].verify(after))
+        errors += step.errors
+        if not (after := step.next):
+            return errors
+
+
+@pytest.mark.parametrize("harm", [lambda data: None, lambda data: data[:-1], lambda data: bytes([data[0] ^ 1]) + data[1:]])
+def test_a_check_names_each_unusable_object_and_the_next_backup_replaces_it(harm, monkeypatch):
+    monkeypatch.setattr(verifying, "OBJECTS_PER_STEP", 2)
+    for victim in range(6):
+        with closing(World(2)) as world:
+            for turn in range(5):
+                world.produce(world.groups[turn % 2], b"value")
+                world.save()
+            assert verified(world) == []
+            name = [*sorted(world.archive.newest().object_names()), world.bucket.list(MANIFESTS)[-1].name][victim]
+            if (data := harm(world.bucket.objects.pop(name))) is not None:
+                world.bucket.objects[name] = data
+            assert [name in error for error in verified(world)] == [True]
+            world.save()
+            assert verified(world) == [] and not world.rounds[0].unusable and world.restored() == world.model
+
+
+def test_a_partition_that_was_lost_in_a_forced_recovery_stays_in_the_backup():
+    with closing(World(2)) as world:
+        for group in world.groups:
+            world.produce(group, b"saved")
+        world.save()
+        del world.replicas[0][world.groups[1]]
+        world.image = replace(world.image, version=2, lost=frozenset(world.groups[1:]), cluster_id="ef" * 16)
+        world.image = replace(world.image, prefixes={"other": PrefixClaimed("other", "ab" * 16, "", ())})
+        for _ in range(3):
+            world.produce(world.groups[0], b"later")
+            world.save(after_ms=KEPT_MS)
+        assert len(world.bucket.list(MANIFESTS)) < 3 and world.restored() == world.model
+        assert "t-1 is as in the last backup that had it" in describe(world.archive.newest(), set(), False)
 
 
 def test_no_backup_is_published_without_a_partition(world):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from broker.node.parts.backups import METHOD_VERIFY
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
@@ -55,6 +57,20 @@ class RemoteRequests:
         answer: Mapping[str, Any] | None = await self._ask(self._base.leaders.leader_of(found.group_id)[0], found.group_id, offset)
         if answer is None:
             raise Refused("no_leader", f"the leader of {topic}-{partition} has not answered", "try again")
+        return answer
+
+    async def verify_backup(self, after: str) -> Mapping[str, Any]:
+        self._check_current()
+        base, member = self._base, self._progress.member
+        if member is None or member.backups is None:
+            raise Refused("not_found", "this node has no remote.backup_interval", "set it on all nodes, and restart them")
+        controller, answer = member.meta_group.leader, None
+        with suppress(OSError):
+            own, payload = controller == base.node_id, after.encode()
+            data = await (member.backups.verify(controller, payload) if own else base.links.call(controller, METHOD_VERIFY, payload, 60_000))
+            answer = msgspec.msgpack.decode(data, type=dict[str, Any] | None)
+        if answer is None:
+            raise Refused("no_leader", "the controller has not answered", "try again")
         return answer
 
     async def take_over(self) -> Mapping[str, Any]:

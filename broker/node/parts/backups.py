@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 
+import msgspec
+
 from broker.backup.archive import BackupError
 from broker.backup.needs import Needs
 from broker.backup.rounds import RoundContext, Rounds
@@ -22,7 +24,7 @@ from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_cluster")
 
-METHOD_BACKUP = "backup.step"
+METHOD_BACKUP, METHOD_VERIFY = "backup.step", "backup.verify"
 BEHIND = Trouble("backup_behind", "mend the cause; check [remote] on all nodes (docs/operations/backup.md)", expires_ms=UNTIL_CLEARED)
 NOT_COLLECTED = Trouble("backup_not_collected", "run chronik-server config check; the bucket grows meanwhile", 30_000, UNTIL_CLEARED)
 RETRY_MS = 5_000
@@ -49,8 +51,9 @@ class Backups:
         self._rounds: Rounds | None = None
         self._busy = False
         self._term = self._next_ms = self._since_ms = self._failures = 0
-        self._failure = ""
+        self._failure = self._behind = ""
         base.links.serve(METHOD_BACKUP, self._source.answer)
+        base.links.serve(METHOD_VERIFY, self.verify)
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second."""
@@ -68,7 +71,13 @@ class Backups:
         age_ms = self._age_ms(self._rounds)
         if age_ms > 2 * self._interval_ms + GRACE_MS and now_ms > self._since_ms + GRACE_MS:
             reason = self._rounds.obstacle or self._failure or "the upload is still running"
-            base.troubles.report(BEHIND, f"no backup for {age_ms // 1000} s: {reason}")
+            self._behind = f"no backup for {age_ms // 1000} s: {reason}"
+        elif self._rounds.unusable:
+            self._behind = f"{min(self._rounds.unusable)} is missing or damaged, so no restore works until the next backup"
+        else:
+            self._behind = ""
+        if self._behind:
+            base.troubles.report(BEHIND, self._behind)
         else:
             base.troubles.clear(BEHIND)
 
@@ -82,7 +91,14 @@ class Backups:
         if (rounds := self._rounds) is None:
             return None
         age_ms = self._age_ms(rounds) if rounds.complete_ms else None
-        return {"interval_ms": self._interval_ms, "age_ms": age_ms, "size_bytes": rounds.size_bytes, "problem": self._failure}
+        return {"interval_ms": self._interval_ms, "age_ms": age_ms, "size_bytes": rounds.size_bytes, "problem": self._behind or self._failure}
+
+    async def verify(self, _sender: int, after: bytes) -> bytes:
+        """Answers None unless this node is the controller."""
+        if self._rounds is None:
+            return msgspec.msgpack.encode(None)
+        found = await self._rounds.verify(after.decode())
+        return msgspec.msgpack.encode({"next": found.next, "size_bytes": found.size_bytes, "errors": found.errors})
 
     def families(self) -> Iterator[Family]:
         yield counter("chronik_backup_written_bytes_total", "Bytes of partitions written to the backup.", self._source.written_bytes)
