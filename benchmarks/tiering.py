@@ -199,7 +199,7 @@ class Run:
                 system.wait_released("long", tail_bytes)
                 seconds = [self._replace_node(system) for _ in range(min(3, self._arguments.rounds))]
                 copied = sum(one.stat().st_size for one in system.node_directory(3).glob("data/wal/long/*.log")) / 1e6
-                print(f"  {total} MB: {', '.join(f'{one:.1f}' for one in seconds)} s; the node has {copied:.0f} MB in segments")
+                print(f"  {total} MB: {median(seconds):.1f} s; the node has {copied:.0f} MB in segments")
                 times.append(median(seconds))
         print(f"replace: ten times the data takes {times[1] / times[0]:.2f} x the time (target: 1.2)")
         return times[1] <= 1.2 * times[0]
@@ -225,10 +225,12 @@ class Run:
         system.kill_node(3)
         shutil.rmtree(system.node_directory(3) / "data")
         wait_until("node 3 to be removed", unregister, pause_seconds=1)
-        start = time.perf_counter()
+        start, before = time.perf_counter(), usage(system.pids().values())
         system.restart(3, wait=False)
         wait_until("node 3 to be in sync", in_sync)
-        return time.perf_counter() - start
+        seconds = time.perf_counter() - start
+        print(f"    {seconds:.1f} s, {usage(system.pids().values()).since(before).cpu_s:.1f} CPU s of the nodes")
+        return seconds
 
     def objects(self) -> bool:
         added = added_megabytes(self._directory, self._arguments.objects)
