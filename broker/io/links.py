@@ -5,6 +5,7 @@ Errors of the transport are translated to OSError, on which callers retry.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
@@ -18,6 +19,8 @@ from wal.entry import Buffer, GroupId
 if TYPE_CHECKING:
     from raft.transport.services import RaftInspector
     from raft.transport.snapshot import SnapshotReceiver, SnapshotSource
+
+logger = logging.getLogger("chronik_cluster")
 
 Method = Callable[[int, bytes], Awaitable[bytes]]
 
@@ -84,10 +87,16 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
 
     authorities, key, certificate = as_pem(network.tls)
     needed = network.needs_certificates
+    refusal = peers and certificate_refusal(peers, certificate)
+    if peers is not None and peers.principal_rules and refusal is None:  # the trust store may be a copy of that for clients
+        logger.warning(
+            "ACLs do not protect the Raft port: whoever has a certificate of its trust store can join as a node, because this node is no super user; "
+            "if clients have such certificates, add the users of all nodes to super.users"
+        )
     return found | {
         "channel_credentials": grpc.ssl_channel_credentials(authorities or None, key, certificate) if uses else None,
         "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities if needed else None, require_client_auth=needed),
-        "certificate_refusal": peers and certificate_refusal(peers, certificate),
+        "certificate_refusal": refusal,
         "name_in_certificate": None if network.tls.verifies_hosts else name_in,
     }
 

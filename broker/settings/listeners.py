@@ -89,6 +89,11 @@ def settings_of_mechanism(own: Given, mechanism: str) -> dict[str, str]:
     return {**own, **{name[match.end() :]: text for name, text in own.items() if (match := prefix.match(name))}}
 
 
+def jaas_entry_of(own: Given, mechanism: str) -> str:
+    """Kafka ignores a `sasl.jaas.config` without the mechanism in its name. Such an entry is often that of a client."""
+    return settings_of_mechanism({**own, "sasl.jaas.config": ""}, mechanism)["sasl.jaas.config"]
+
+
 def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: FileUsers, issuer_ca_file: str) -> ListenerConfig:
     wanted = items(own.get("sasl.enabled.mechanisms", "").upper()) or ["GSSAPI"]  # Kafka's default
     mechanisms = tuple(one for one in _IMPLEMENTED if one in wanted)
@@ -109,7 +114,11 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
             if mechanism == OAUTHBEARER:
                 issuer = issuer_of(its, issuer_ca_file, warn)
             if mechanism == PLAIN:
-                users = plain_users(its["sasl.jaas.config"]) if its.get("sasl.jaas.config") else file_users(listener.name)
+                users = plain_users(entry) if (entry := jaas_entry_of(own, mechanism)) else file_users(listener.name)
+                if users is None and its.get("sasl.jaas.config"):
+                    users = plain_users(its["sasl.jaas.config"])
+                elif own.get("sasl.jaas.config"):
+                    warn(f"as in Kafka, a sasl.jaas.config without `plain.` before it gives listener {listener.name} no users")
                 if not users:
                     accepted = "the users of `kraft-ctl user`" if users is None else "nobody"
                     warn(f"listener {listener.name} has no users in sasl.jaas.config or a JAAS file; PLAIN accepts {accepted}")

@@ -10,7 +10,7 @@ from broker.security.credentials import MECHANISMS, PLAIN
 from broker.security.jaas import check_no_placeholder, read_entry
 from broker.settings.broker import AUTHORIZER, SUPER_USERS
 from broker.settings.endpoints import controller_names, protocol_of, settings_of
-from broker.settings.listeners import Given, build_listeners, check_built_in, settings_of_mechanism, trusts_the_same, with_tls
+from broker.settings.listeners import Given, build_listeners, check_built_in, jaas_entry_of, settings_of_mechanism, trusts_the_same, with_tls
 
 HOST_CHECK = "ssl.endpoint.identification.algorithm"
 FileOptions = Callable[[str, str], dict[str, str]]
@@ -55,6 +55,7 @@ def _by_certificate(given: Given, listener: ListenerConfig) -> Peers | None:
     """Without an authorizer, Kafka takes every trusted certificate for a node, too."""
     if not given.get(AUTHORIZER):
         return None
+    check_built_in(settings_of(given, listener.name), "principal.builder.class")  # it may tell apart certificates with the same subject
     general = TlsConfig(
         "", ca_file=given.get("ssl.truststore.location", ""), stores=KeyStores(trust_pem=given.get("ssl.truststore.certificates", ""))
     )
@@ -70,7 +71,7 @@ def _by_login(given: Given, name: str, file_options: FileOptions) -> Peers:
         raise ValueError(f"{setting} is {mechanism}, but nodes log in only with {', '.join(MECHANISMS)}")
     own = settings_of_mechanism(settings_of(given, name), mechanism)
     check_built_in(own, "sasl.server.callback.handler.class")
-    options = read_entry(own["sasl.jaas.config"])[1] if own.get("sasl.jaas.config") else file_options(name, mechanism)
+    options = read_entry(text)[1] if (text := jaas_entry_of(settings_of(given, name), mechanism)) else file_options(name, mechanism)
     user, password = options.get("username", ""), options.get("password", "")
     if not user or not password:
         entry = f"listener.name.{name.lower()}.{mechanism.lower()}.sasl.jaas.config"

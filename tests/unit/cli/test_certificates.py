@@ -148,6 +148,15 @@ async def test_with_acls_only_the_certificates_of_super_users_are_nodes(made, tr
     assert {pair for pair in reached if pair[1] != "client"} == {("node1", "node2"), ("node2", "node1")}
 
 
+@pytest.mark.parametrize(("super_user", "warns"), [("admin", True), ("node1", False)])
+async def test_a_node_warns_if_its_acls_let_every_trusted_certificate_join(made, caplog, super_user, warns):
+    acls = f"authorizer.class.name=StandardAuthorizer\nssl.principal.mapping.rules=RULE:CN=([^,]*).*/$1/L\nsuper.users=User:{super_user}"
+    own = f"listener.name.controller.ssl.truststore.location={made}/copy.pem"
+    (made / "copy.pem").write_bytes((made / "nodes/node1/clients-ca.pem").read_bytes())
+    await who_reaches_whom(made, {"node": of_kafka(made, "nodes/node1/node.pem", f"{acls}\n{own}")})
+    assert ("ACLs do not protect the Raft port" in caplog.text) is warns
+
+
 async def test_sasl_ssl_between_nodes_needs_both_tls_and_the_password(made):
     def logging_in(protocol, password):
         lines = f"""listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:{protocol}

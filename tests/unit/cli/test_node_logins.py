@@ -48,6 +48,25 @@ def test_the_login_of_the_controller_listener_comes_first(loaded, tmp_path):
     assert loaded(BOTH, env).peers == Peers("raft", "hush4", {"raft": "hush4"})
 
 
+@pytest.mark.parametrize("name", ["sasl.jaas.config", "listener.name.inside.sasl.jaas.config"])
+def test_an_entry_that_kafka_ignores_makes_no_node_and_does_not_hide_the_file(loaded, tmp_path, name):
+    (tmp_path / "jaas.conf").write_text(f"KafkaServer {{ {USERS} }};")
+    stray = {name: f'{PLAIN_MODULE} required username="ann" password="hush3" user_old="hush5";'}
+    settings = loaded(stray, {"KAFKA_OPTS": f"-Djava.security.auth.login.config={tmp_path}/jaas.conf"})
+    assert (settings.peers.passwords, set(settings.listeners[0].plain_users)) == ({"one": "hush1"}, {"one", "two", "ann"})
+    with pytest.raises(ConfigError, match="has no login"):
+        loaded(stray)
+    alone = loaded(stray | {"controller.quorum.voters": "1@a:9093"})
+    assert (alone.peers, alone.listeners[0].plain_users) == (None, {"old": "hush5"})
+
+
+def test_names_in_certificates_are_not_judged_without_the_class_that_builds_them(loaded):
+    stores = {"ssl.keystore.location": "a.pem", "ssl.truststore.location": "ca.pem", "ssl.client.auth": "required"}
+    more = {"listener.security.protocol.map": "INSIDE:SSL,CONTROLLER:SSL", "authorizer.class.name": "StandardAuthorizer"}
+    with pytest.raises(ConfigError, match=r"cannot protect the Raft port.*principal\.builder\.class"):
+        loaded(stores | more | {"listener.name.controller.principal.builder.class": "com.example.Spiffe"})
+
+
 def test_the_variables_of_bitnami(loaded):
     env = {"KAFKA_INTER_BROKER_USER": "a", "KAFKA_INTER_BROKER_PASSWORD": "b", "KAFKA_CONTROLLER_USER": "c", "KAFKA_CONTROLLER_PASSWORD": "d"}
     env["KAFKA_OPTS"] = "-Djava.security.auth.login.config=/opt/bitnami/kafka/config/kafka_jaas.conf"  # the image would write it
