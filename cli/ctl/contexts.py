@@ -72,6 +72,8 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
     if name is None:
         return given
     stored = contexts.get(name if name in contexts.named else bare(name))
+    if given.get("client_file"):  # else the command would run as the context's user
+        stored = {key: value for key, value in stored.items() if key not in ("user", "sasl_mechanism", "tls_ca", "tls_cert")}
     for key, flag in ADDRESS_FLAGS.items():
         if key in given and key in stored and not _places(given[key], key) <= _places(stored[key], key):
             raise usage(f"{flag} {given[key]} is not an address of context {name}; give only one of the two, and check the variables CHRONIKCTL_*")

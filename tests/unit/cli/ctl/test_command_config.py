@@ -8,6 +8,7 @@ import typer
 from cli.ctl.access import access_of
 from cli.ctl.app import app
 from cli.ctl.command import CommandError, session_of
+from cli.ctl.contexts import Contexts
 from client.login import Login
 from tests.certificates import make_authority
 
@@ -39,6 +40,14 @@ def test_flags_take_precedence_over_the_file(file, monkeypatch):
     assert access_of("bob", client_file=file).login == Login("bob", "other")
     servers = [session_of({"servers": given, "context": None, "client_file": file})._servers for given in (None, "b:2")]
     assert servers == ["a:1", "b:2"]
+
+
+def test_the_file_takes_precedence_over_a_context(file, monkeypatch):
+    monkeypatch.setenv("CHRONIKCTL_PASSWORD", "other")
+    monkeypatch.setattr(Contexts, "get", lambda *_: {"servers": "a:1", "user": "boss", "tls_ca": "system"})
+    monkeypatch.setattr(Contexts, "__init__", lambda self: vars(self).update(named={}, current=None))
+    access = session_of({"servers": None, "context": "own", "user": None, "tls_ca": None, "client_file": file}).access()
+    assert (access.login.user, len(access.tls.get_ca_certs())) == ("ann", 1)
 
 
 def test_the_admin_port_gets_the_password_only_with_tls(file):
