@@ -19,11 +19,22 @@ WAIT_S = 60.0
 RESPONSE_S = 30.0
 
 
+class _Once(argparse.Action):
+    """Kafka refuses a second value. argparse would drop the first."""
+
+    def __call__(self, parser: argparse.ArgumentParser, found: argparse.Namespace, value: object, flag: str | None = None) -> None:
+        earlier = vars(found).setdefault("_values", {}).setdefault(self.dest, value)
+        if earlier != value:
+            parser.error(f"{flag} takes one value, but has two")
+        setattr(found, self.dest, value)
+
+
 class Options(argparse.ArgumentParser):
     """Reads options as Kafka does: also with one hyphen or shortened. Raises ValueError."""
 
     def __init__(self, name: str) -> None:
         super().__init__(prog=name, description="Chronik's stand-in for this command of Kafka. It has only the options below.")
+        self.register("action", None, _Once)
 
     def for_client(self, *properties_flags: str) -> Options:
         self.add_argument("--bootstrap-server", "--broker-list", "-b", default="", metavar="HOST:PORT,...")

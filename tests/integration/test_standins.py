@@ -147,6 +147,8 @@ def test_users_and_acls(run, ports, tmp_path):
         ("kafka-topics --create --topic a --replica-assignment 1:2", "does not support --replica-assignment"),
         ("kafka-topics --topic a", "give one of --list"),
         ("kafka-topics --delete", "needs --topic"),
+        ("kafka-topics --create --topic a --topic b", "--topic takes one value"),
+        ("kafka-configs --alter --user a --user b --add-config SCRAM-SHA-256=[password=hush]", "--user takes one value"),
         ("kafka-topics --alter --topic a --config a=b", "kafka-configs"),
         ("kafka-console-consumer --topic a --group g", "does not support --group"),
         ("kafka-console-producer --topic a --property parse.headers=true", "parse.headers"),
