@@ -10,6 +10,7 @@ from broker.config import NodeConfig, StorageConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import MetadataImage
+from broker.partition.copy_state import CopyState
 from broker.partition.observer import split_state
 from broker.partition.state import decode_state
 from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
@@ -35,6 +36,7 @@ class Restored(NamedTuple):
     records: dict[bytes, dict[int, bytes]]
     starts: dict[bytes, int]
     offsets: dict[tuple[str, str, int], int]
+    copies: dict[bytes, CopyState]
 
 
 def restored(archive, manifest=None):
@@ -43,7 +45,7 @@ def restored(archive, manifest=None):
         store.access.ranges = True
         restore(archive, manifest or archive.newest(), store, config, "cd" * 16)
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
-        found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {})
+        found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {}, {})
         assert all(one.first_voters == (ZERO,) for topic in found.image.topics.values() for one in topic.partitions)
         for group, log in store.groups.items():
             assert set(decode(log.configurations[-1][1]).members) == {ZERO}  # the replica id of node 0, the chart's first pod
@@ -64,6 +66,7 @@ def restored(archive, manifest=None):
                 start = found.starts[group] = state.log_start_offset
                 payloads = [*_blocks(archive.bucket, state.tier.spans, start, state.tier.local_start_offset), *_payloads(log)]
                 found.records[group] = {offset: value for offset, value in _committed(payloads) if offset >= start}
+                found.copies[group] = state.copy
                 assert not state.transactions.open
     return found
 

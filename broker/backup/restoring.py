@@ -24,7 +24,7 @@ from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.records import PrefixClaimed, Record, decode_records, encode_records
-from broker.partition.copy_state import PROMOTED
+from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.observer import join_state
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
@@ -61,7 +61,7 @@ def restore(
     downloads = Downloads(archive, (piece for chain in chains.values() for piece in chain.all_pieces()))
     for topic in image.topics.values():
         settings = TopicConfig.parse(topic.configs, defaults, config.storage.segment_size_bytes)
-        settings = replace(settings, mirror=topic.origin.mirror) if topic.origin else settings
+        settings = replace(settings, mirror=topic.origin.mirror) if topic.origin and not topic.origin.closed else settings
         for partition in topic.partitions:
             log, chain = store.create_group(partition.group_id, topic.name, voters), chains[partition.group_id]
             log.save_hard_state(term, 0)
@@ -167,7 +167,15 @@ def _replay(
         batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, producer_id in manifest.committed), time_ms)
         batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
         apply([_next_entry(log, bytes(batch), 1)])
+    if (opened := _opened(partition.copy_state)) != partition.copy_state:
+        apply([_next_entry(log, encode_command(opened), 0)])
     return partition
+
+
+def _opened(state: CopyState) -> CopyState:
+    """The metadata is newer than the logs, so it may have ended a promotion or a revert that a log is still in. It alone keeps a topic closed."""
+    state = msgspec.structs.replace(state, closings=0)
+    return state if state == NOT_COPIED or state.phase == PROMOTED else CopyState(PROMOTED)
 
 
 async def _check_tiered(partitions: Sequence[Partition], config: RemoteConfig) -> set[str]:
