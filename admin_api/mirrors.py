@@ -86,6 +86,7 @@ class MirrorCheck(MirrorName):
 class MirrorRevert(MirrorCheck):
     quiet_ms: int = Field(3_000, ge=0, le=600_000, description="How long no group must commit here.")
     keep_diverged: bool = Field(False, description="Append behind records that only the source has.")
+    accept_loss: bool = Field(False, description="Go on although records that the source lacks were deleted here.")
     cancel: bool = Field(False, description="Give up an unfinished revert, and open the topics here again.")
     dry_run: bool = Field(False, description="Only check, and list the topics and warnings.")
 

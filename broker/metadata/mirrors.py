@@ -10,6 +10,7 @@ from broker.security.acls import Acl
 
 LOCAL_SETTINGS = frozenset({"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"})
 """Settings of a topic that name brokers. All others follow the source."""
+NOTHING_SELECTED = "the mirror selects no topic of the source; check its pattern, and the rights of its user there"
 
 
 class SourceAccess(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,7 +46,7 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
 class Handover(msgspec.Struct, frozen=True, omit_defaults=True):
     """Where a topic was promoted. Below `ends`, both sides have the same offsets. A revert writes as `producer_id`, and advances `cursors`.
 
-    `closings` is the number that the partitions' logs should have (`broker.mirror.closing`). `time_ms` is the wall time of the promotion.
+    `closings` is the number that the partitions' logs should have (`broker.mirror.closing`).
     """
 
     topic_id: bytes
@@ -54,7 +55,6 @@ class Handover(msgspec.Struct, frozen=True, omit_defaults=True):
     cursors: dict[int, Cursor] = {}
     producer_id: int = -1
     closings: int = 0
-    time_ms: int = 0
 
     @property
     def closed(self) -> bool:

@@ -16,7 +16,7 @@ from wal.entry import GroupId
 class Door(msgspec.Struct, frozen=True, array_like=True):
     """What a leader says of its partition. `closings` is the number in its log, and `open` whether it accepts writes.
 
-    If it is `settled`, no write or transaction is under way. `tombstone_ms` is -1 unless it is compacted.
+    If it is `settled`, no write or transaction is under way. For `sealed_offset` see `CopyState`.
     """
 
     closings: int
@@ -24,7 +24,7 @@ class Door(msgspec.Struct, frozen=True, array_like=True):
     settled: bool
     start_offset: int
     end_offset: int
-    tombstone_ms: int
+    sealed_offset: int
 
 
 def move_doors(partitions: Mapping[GroupId, Partition], wishes: Mapping[bytes, int]) -> dict[bytes, Door]:
@@ -42,6 +42,6 @@ def move_doors(partitions: Mapping[GroupId, Partition], wishes: Mapping[bytes, i
             partition.last_stable_offset == partition.log_end_offset,
             partition.log_start_offset,
             partition.high_watermark,
-            config.delete_retention_ms if config.compacted else -1,
+            state.sealed_offset,
         )
     return doors

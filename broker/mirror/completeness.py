@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from broker.errors import KafkaError
 from broker.metadata.image import MetadataImage
-from broker.metadata.mirrors import Cursor, Mirror, selects
+from broker.metadata.mirrors import NOTHING_SELECTED, Cursor, Mirror, selects
 from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.mirrors import closed_topics, topics_of
 from broker.mirror.connection import SourceError
@@ -103,6 +103,10 @@ class Completeness:
         """Waits for what is on its way, so that a mirror that keeps up with a busy source is complete."""
         clock, topics = self._context.clock, await self._topics()
         names = [] if self._mirror.ended else wanted_topics(self._mirror, self._context.image(), topics)
+        image, mirror = self._context.image(), self._mirror
+        here = (*mirror.promoted, *closed_topics(image, mirror.name), *(topic.name for topic in topics_of(image, mirror.name)))
+        if not names and not any(selects(self._pattern, name) for name in here):
+            return [NOTHING_SELECTED]
         groups = await source_groups(self._source, set(names))
         ends = await self._source.offsets(leaders_of(topics[name] for name in names), LATEST)
         stop_ms = clock.now_ms() + (0 if self._mirror.paused else ARRIVAL_MS)

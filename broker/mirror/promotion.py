@@ -92,7 +92,7 @@ class Promotion:
         if request.dry_run or (copies and not request.force and not await self._is_complete(partitions)):
             return outcome
         checked = tuple((topic.topic_id, len(topic.partitions)) for topic in copies)
-        handovers = _handovers(copies, partitions, self._context.wall_time_ms()) if is_finalized(self._context.image(), RELEASE_0_3) else {}
+        handovers = _handovers(copies, partitions) if is_finalized(self._context.image(), RELEASE_0_3) else {}
         await self._context.controller.submit(BeginPromotion(self._mirror.name, checked, not request.topics, handovers), INTERNAL_TIMEOUT_MS)
         await self._wait_until_open()
         await self._warn_of_late_writes()
@@ -125,7 +125,7 @@ class Promotion:
         return coming
 
     async def _partitions(self, copies: Sequence[TopicImage]) -> list[PartitionStatus]:
-        """A forced promotion waits for an election, too: without a partition's end, it cannot record where the new records begin."""
+        """A forced promotion waits for an election, too: only a leader can say what its partition lacks."""
         clock = self._context.clock
         end_ms = clock.now_ms() + (ELECTION_MS if self._request.force else 0)
         while True:
@@ -213,8 +213,8 @@ class Promotion:
         self._outcome.missing = late
 
 
-def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus], now_ms: int) -> dict[str, Handover]:
-    """A forced promotion may copy a little more than these ends. A revert finds such records on both sides, and passes over them.
+def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatus]) -> dict[str, Handover]:
+    """These ends are lower bounds, 0 for a partition without a leader. `EndPromotion` raises them to where the logs were sealed.
 
     The sides may differ from the first open transaction on: it is aborted here, and the source may still commit it.
     """
@@ -223,7 +223,7 @@ def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatu
         return (one.end_offset or 0) if one.open_offset is None else one.open_offset
 
     ends = {name: tuple(map(end, found)) for name, found in by_topic(partitions).items()}
-    return {one.name: Handover(one.topic_id, one.origin.source_id, ends[one.name], time_ms=now_ms) for one in copies if one.origin is not None}
+    return {one.name: Handover(one.topic_id, one.origin.source_id, ends[one.name]) for one in copies if one.origin is not None}
 
 
 def _losses(partitions: Sequence[PartitionStatus]) -> list[str]:

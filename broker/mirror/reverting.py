@@ -30,6 +30,8 @@ from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
 DOORS_MS, POLL_MS = 3_000, 50
+REPARTITION = "-repartition"
+"""Kafka Streams deletes the records of the topics with this suffix when it has processed them."""
 
 Groups = Mapping[str, GroupOffsets]
 
@@ -40,6 +42,7 @@ class RevertRequest(msgspec.Struct, frozen=True):
     topics: str = ""
     quiet_ms: int = 3_000
     keep_diverged: bool = False
+    accept_loss: bool = False
     cancel: bool = False
     dry_run: bool = False
 
@@ -88,7 +91,7 @@ class Revert:
         outcome, source_ends = self._outcome, await self._source_ends()
         closed = all(self._mirror.handovers[name].closed for name in self._topics) and not self._request.dry_run
         doors = await self._doors(self._is_final if closed else lambda *_: True)
-        self._warn_of_losses(doors)
+        self._check_losses(doors)
         try:
             ours, theirs = await self._idle_groups()
             await (self._continue(doors, source_ends, ours, theirs) if closed else self._begin(source_ends, ours))
@@ -133,16 +136,14 @@ class Revert:
         """Whether no leader can add a record to a partition that should be closed."""
         return self._has_moved(place, door) and door.settled
 
-    def _warn_of_losses(self, doors: Mapping[Place, Door]) -> None:
-        now_ms, compacted = self._context.wall_time_ms(), set()
-        for (name, number), door in doors.items():
-            offset = self._cursors[name, number].own
-            if offset < door.start_offset:
-                self._outcome.warnings.append(f"{name}-{number}: {deleted_text(offset, door.start_offset)}")
-            if offset < door.end_offset and 0 <= door.tombstone_ms < now_ms - self._mirror.handovers[name].time_ms:
-                compacted.add(name)
-        text = "was promoted more than delete.retention.ms ago, so compaction may have removed tombstones, and the source keeps those deleted keys"
-        self._outcome.warnings += [f"topic {name} {text}" for name in sorted(compacted)]
+    def _check_losses(self, doors: Mapping[Place, Door]) -> None:
+        spans = ((place, self._cursors[place].own, door.start_offset) for place, door in doors.items())
+        self._lose({place: deleted_text(offset, start) for place, offset, start in spans if offset < start})
+
+    def _lose(self, losses: Mapping[Place, str]) -> None:
+        texts = [f"{name}-{number}: {text}" for (name, number), text in losses.items() if not name.endswith(REPARTITION)]
+        refuse_if([] if self._request.accept_loss else texts, "revert the other records with --accept-loss, which lists all such partitions first")
+        self._outcome.warnings += texts
 
     def _check_topics(self) -> None:
         image, mirror, outcome = self._context.image(), self._mirror, self._outcome
@@ -260,7 +261,7 @@ class Revert:
             refuse_if([] if keep else [text], "stop its producers there, and append behind these records with --keep-diverged")
             outcome.warnings.append(f"{text}; they stay there, but groups that have read newer records here skip them")
         outcome.waiting += [f"{name}: {found.error}"] if found.error else []
-        outcome.warnings += [f"{name}: {found.warning}"] if found.warning else []
+        self._lose({place: found.warning} if found.warning else {})
         return found
 
     def _handovers(self) -> dict[str, Handover]:

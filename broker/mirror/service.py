@@ -12,7 +12,7 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
-from broker.metadata.operations.mirrors import EndPromotion, find_mirror, is_promoting
+from broker.metadata.operations.mirrors import EndPromotion, find_mirror, handover_of, is_promoting
 from broker.mirror.closing import Door, move_doors
 from broker.mirror.comparing import Comparison, compare
 from broker.mirror.connection import SourceError
@@ -81,7 +81,7 @@ class Mirrors:
             if partition.config.closed and partition.copy_state.closed:  # a reverted topic was restored after its mirror was deleted
                 partition.propose_closing(partition.copy_state.closings + 1)
             elif (writer := partition.copy_writer()) is not None:
-                writer.promote()
+                writer.promote(partition.last_stable_offset)
         if self._promoting and self.context.controller.controller_id == self.context.node_id:
             self._ending.maybe_start(at_once=True)
 
@@ -94,11 +94,19 @@ class Mirrors:
         return [self.context.partitions[group] for group in groups if group in self.context.partitions]
 
     async def _end_promotions(self) -> None:
-        """A topic keeps its mark until each of its partitions has the promotion in its log."""
+        """A topic keeps its mark until each of its partitions has the promotion in its log, and has said where it was sealed."""
         promoted = {group for groups in await self._ask_all(METHOD_PROMOTED, None, list[bytes], QUICK_MS) for group in groups}
-        done = tuple(topic.topic_id for topic in self._promoting if all(one.group_id in promoted for one in topic.partitions))
-        if done:
-            await self.context.controller.submit(EndPromotion(done), INTERNAL_TIMEOUT_MS)
+        ready = [topic for topic in self._promoting if all(one.group_id in promoted for one in topic.partitions)]
+        mirrors = self.context.image().mirrors.values()
+        revertible = {topic.topic_id: topic.partitions for topic in ready if any(handover_of(mirror, topic) for mirror in mirrors)}
+        doors = await self.doors({one.group_id: 0 for found in revertible.values() for one in found}) if revertible else {}
+        ends = {
+            topic_id: tuple(doors[one.group_id].sealed_offset for one in found)
+            for topic_id, found in revertible.items()
+            if all(one.group_id in doors for one in found)
+        }
+        if done := tuple(topic.topic_id for topic in ready if topic.topic_id in ends or topic.topic_id not in revertible):
+            await self.context.controller.submit(EndPromotion(done, ends), INTERNAL_TIMEOUT_MS)
 
     # Questions to all nodes. The answers of those that do not respond are missing.
 

@@ -23,7 +23,7 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
     `copied_ms`: a wall time at which batches arrived. `resumed_offset`: the end of the log when the copy last rested for delete.retention.ms.
 
     `closings` counts how often a revert has closed or opened the partition, so it is odd while writes are refused. `warned_ms` is the wall time
-    of the warning.
+    of the warning. Below `sealed_offset`, the log had the source's records and no open transaction when the promotion began.
     """
 
     phase: int = COPYING
@@ -39,6 +39,7 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
     resumed_offset: int = 0
     closings: int = 0
     warned_ms: int = 0
+    sealed_offset: int = 0
 
     @property
     def closed(self) -> bool:

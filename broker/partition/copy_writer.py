@@ -87,19 +87,19 @@ class CopyWriter:
         """The source has no records below `offset`, and no batch that contains it."""
         self.append(Run(bytearray(), 0, 0, offset, offset, -1, False))
 
-    def promote(self) -> None:
-        """Take the next step of the promotion. Call it until the partition's own state is PROMOTED.
+    def promote(self, stable_offset: int) -> None:
+        """Take the next step of the promotion. Call it with the last stable offset, until the partition's own state is PROMOTED.
 
         The seal comes first: the markers use up offsets, so no later leader may copy behind them, whatever its metadata says.
         """
         if self.closed:
             return
         if self.state.phase == COPYING:
-            self._set(CopyState(SEALED))
+            self._set(CopyState(SEALED, sealed_offset=stable_offset))
         elif self.state.phase == self._appender.copy_state.phase == SEALED:
             for producer_id in self._producers.transactions.open:
                 self._abort(producer_id)
-            self._set(CopyState(PROMOTED))
+            self._set(CopyState(PROMOTED, sealed_offset=self.state.sealed_offset))
             self._appender.appended_ms = self._context.wall_time_ms()
 
     def _abort(self, producer_id: int) -> None:

@@ -57,6 +57,7 @@ class Cleaning:
         "_clock",
         "_ends",
         "_holders",
+        "_kept_from",
         "_next_ms",
         "_removable",
         "_retry_ms",
@@ -79,9 +80,12 @@ class Cleaning:
         holders: Callable[[GroupId], frozenset[int]],
         start_helper: Callable[[], Channel] | None = None,
         troubles: Troubles | None = None,
+        kept_from: Callable[[str, int], int | None] = lambda topic, partition: None,
     ) -> None:
         """`settings`: current broker settings. `removable`: offset of each partition below which tombstones may go, because no
-        replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`."""
+        replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`.
+        `kept_from`: see `Plan`."""
+        self._kept_from = kept_from
         self._holders = holders
         self._removable = removable
         self._start_helper = start_helper
@@ -152,7 +156,9 @@ class Cleaning:
             self._behind_since_ms = self._clock.now_ms()
         patience_s = max(self._behind_since_ms + PATIENCE_MS - self._clock.now_ms(), 0) / 1000
         table_bytes = int_setting(self._settings, "log.cleaner.dedupe.buffer.size")
-        limits = Limits(table_bytes, bytes_per_second, self._removable.get(partition.group_id, 0), patience_s)
+        limits = Limits(
+            table_bytes, bytes_per_second, self._removable.get(partition.group_id, 0), patience_s, self._kept_from(partition.topic, partition.index)
+        )
         size_before = partition.group.log.size_bytes
         shared = len(self._holders(partition.group_id)) > 1
         cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)

@@ -87,13 +87,15 @@ def revert(
     topics: TopicsFlag = None,
     quiet_for: Annotated[str, typer.Option("--quiet-for", metavar="TIME", help="How long no group must commit here.")] = "3s",
     keep_diverged: Annotated[bool, typer.Option("--keep-diverged", help="Append behind records that only the source has.")] = False,
+    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Go on although records that the source lacks were deleted here.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Give up an unfinished revert, and open the topics here again.")] = False,
     yes: YesFlag = False,
 ) -> Answer:
     """Close promoted topics here, append their new records to the source, and set the groups there. Repeat it to resume."""
     from cli.ctl import mirroring
 
-    return mirroring.revert(session, {"name": name, "topics": topics or "", "keep_diverged": keep_diverged, "cancel": cancel}, quiet_for, yes)
+    request = {"name": name, "topics": topics or "", "keep_diverged": keep_diverged, "accept_loss": accept_loss, "cancel": cancel}
+    return mirroring.revert(session, request, quiet_for, yes)
 
 
 @command(app, "pause", ADMIN_CHANGE)

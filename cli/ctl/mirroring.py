@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from broker.metadata.mirrors import SourceAccess, selects
+from broker.metadata.mirrors import NOTHING_SELECTED, SourceAccess, selects
 from cli.ctl.admin import Admin
 from cli.ctl.client_properties import read_access
 from cli.ctl.command import Answer, CommandError, Exit, Session, usage
@@ -96,6 +96,7 @@ def status(admin: Admin, name: str, partitions: bool) -> Answer:
         lines += table(_with_seconds(found["topics"]), {"topic": "TOPIC", "partitions": "PARTITIONS", **_LAG})
     if found["promoted_topics"]:
         lines.append(f"promoted: {', '.join(found['promoted_topics'])}")
+        lines.append("note: compacted topics keep their new tombstones for a revert, until you delete the mirror")
     lines += _marked("problem", found["problems"]) + _marked("warning", found["warnings"])
     lines += _marked("not complete", found.get("missing", ()))
     return Answer(found, lines, Exit.FAILED if found.get("missing") or found["state"] == "stopped" else Exit.OK)
@@ -169,7 +170,7 @@ def verify(admin: Admin, name: str, pattern: str) -> Answer:
     promoted, absent = set(found["promoted_topics"]), found.get("missing", [])
     names = {topic for topic in (*promoted, *(one["topic"] for one in found["topics"])) if selects(pattern, topic)}
     places = sorted((one["topic"], one["partition"]) for one in admin.get("/admin/cluster/partitions") if one["topic"] in names)
-    if not places and not absent:
+    if not places and absent in ([], [NOTHING_SELECTED]):
         raise CommandError(Exit.NOT_FOUND, f"mirror {name} has no such topic; see kraft-ctl mirror status {name}")
     rows = []
     with progress_bar("comparing", "partitions") as show:

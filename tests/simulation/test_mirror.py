@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from broker.errors import ErrorCode
-from broker.metadata.mirrors import Mirror
+from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.promotion import PromotionRequest
 from broker.node.administration.operations import Operations
@@ -350,6 +350,15 @@ def test_a_copy_that_lacks_something_is_not_complete(move):
         move.wait(lambda: move.ask("checked_status", "old", "")["complete"])
     move.source.up = False
     assert not move.ask("checked_status", "old", "")["complete"]
+
+
+def test_a_mirror_that_selects_no_topic_is_not_complete(begin):
+    move = begin()
+    move.wait(lambda: not move.cluster.why_not_settled())
+    assert move.ask("create", Mirror("old", ("source:9092",), topics="coppied"), False)["created"]
+    assert move.ask("checked_status", "old", "")["missing"] == [NOTHING_SELECTED]
+    assert "error" not in move.ask("change", ChangeMirror("old", topics=TOPIC))
+    move.wait(lambda: move.ask("checked_status", "old", "")["complete"])
 
 
 def test_offsets_are_copied_while_a_transaction_has_newer_ones(move):

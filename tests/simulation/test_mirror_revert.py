@@ -22,7 +22,7 @@ from broker.records.builder import build_batch
 from broker.records.control import Marker, marker_batch
 from broker.records.reader import Record, read_batch
 from broker.settings.broker import KEEP_DELETED
-from tests.simulation.test_mirror import TRANSACTIONS, begin  # noqa: F401
+from tests.simulation.test_mirror import TRANSACTIONS, Move, begin  # noqa: F401
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.whole.events import Events
 from tests.simulation.whole.process import WALL_MS
@@ -145,7 +145,7 @@ def moved(begin, monkeypatch):  # noqa: F811
         return function(*arguments)
 
     def moved(seed=2, nodes=1, force=False, **settings):
-        move = begin(seed, nodes, (0, 0))
+        move = begin(seed, nodes, (0, 0), {"log.cleaner.backoff.ms": "1000"})
         move.source.settings.update({name.replace("_", "."): value for name, value in settings.items()})
         return Moved(move, force)
 
@@ -273,10 +273,48 @@ def test_a_reverted_topic_opens_if_it_is_restored_without_its_mirror(moved):
     assert not moved.write(0)
 
 
-def test_what_cannot_go_back_is_named_before_the_closing(moved):
-    moved = moved(cleanup_policy="compact,delete", delete_retention_ms="5000")
+def test_deleted_records_need_consent_before_the_closing(moved):
+    moved = moved()
     assert not moved.write(1) and moved.attempt(dry_run=True)["warnings"] == []
     assert not moved.call(1, lambda partition, done: partition.advance_log_start(4, done))
-    moved.move.run_for(5)
-    deleted, tombstones = moved.attempt(dry_run=True)["warnings"]
-    assert deleted == "copied-1: the offsets 3 to 3 were deleted here, and do not reach the source" and "deleted keys" in tombstones
+    text = "copied-1: the offsets 3 to 3 were deleted here, and do not reach the source"
+    assert text in moved.attempt()["error"] and not moved.write(1)
+    assert moved.attempt(dry_run=True, accept_loss=True)["warnings"] == [text]
+    moved.revert(accept_loss=True)
+    assert moved.logs[1].end == 4
+
+
+@pytest.mark.parametrize("way_back", [True, False])
+def test_new_tombstones_stay_as_long_as_the_mirror(moved, way_back):
+    moved = moved(cleanup_policy="compact", delete_retention_ms="1000", segment_ms="1000", min_cleanable_dirty_ratio="0")
+    tombstone = build_batch([Record(0, WALL_MS, b"1-0", None)])
+    assert not moved.call(0, lambda partition, done: partition.append(memoryview(tombstone), -1, done)).error
+    assert way_back or "error" not in moved.move.ask("delete", "old", False)
+    while moved.nodes[1].member.cleaning.passes < 4:
+        assert not moved.write(0)
+        moved.move.run_for(3)
+    here = {record.key: record.value for base, rest in moved.move.batches(0) for record in read_batch(restored(base, rest))}
+    assert (b"1-0" in here) == way_back
+    if way_back:
+        moved.revert()
+        assert {record.key: record.value for one in moved.logs[0].batches for record in read_batch(one.data)} == here
+
+
+def test_a_forced_promotion_while_partitions_have_no_leader(moved, monkeypatch):
+    async def no_reports(*_):
+        return []
+
+    promote = Move.promote
+
+    def unanswered(move, **flags):
+        with monkeypatch.context() as patch:
+            patch.setattr(Mirrors, "reports", no_reports)
+            return promote(move, **flags)
+
+    monkeypatch.setattr(Move, "promote", unanswered)
+    moved = moved(force=True)
+    assert moved.nodes[1].image.mirrors["old"].handovers[TOPIC].ends == (3, 3)
+    moved.logs[1].start = 2
+    assert not moved.write(1)
+    moved.revert(keep_diverged=True)
+    assert moved.logs[1].end == 4

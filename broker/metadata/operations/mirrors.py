@@ -39,6 +39,19 @@ def closed_topics(image: MetadataImage, mirror: str) -> list[str]:
     return sorted(topic.name for topic in image.topics.values() if topic.origin == TopicOrigin(mirror, b"", closed=True))
 
 
+def handover_of(mirror: Mirror, topic: TopicImage) -> Handover | None:
+    """None unless the mirror can give this topic back."""
+    handover = mirror.handovers.get(topic.name)
+    return handover if handover is not None and handover.topic_id == topic.topic_id and topic.name in mirror.promoted else None
+
+
+def first_to_revert(image: MetadataImage, name: str, partition: int) -> int | None:
+    """The offset from which a revert would append a partition's records to a source."""
+    topic = image.topics.get(name)
+    handovers = (handover_of(mirror, topic) for mirror in image.mirrors.values()) if topic is not None else ()
+    return min((one.cursor(partition).own for one in handovers if one is not None), default=None)
+
+
 def moved_acls(mirror: Mirror, of_source: Iterable[Acl]) -> set[Acl]:
     """The ACLs that no longer follow the source: those that act on promoted topics, and their principals' ACLs for anything but topics."""
     acls, promoted = {*of_source, *mirror.copied_acls}, set(mirror.promoted)
@@ -240,11 +253,23 @@ class BeginPromotion(OperationBase, frozen=True, omit_defaults=True):
 
 
 class EndPromotion(OperationBase, frozen=True, omit_defaults=True):
-    """All partitions of these topics have the promotion in their logs. They are ordinary topics from now on."""
+    """All partitions of these topics have the promotion in their logs. They are ordinary topics from now on.
+
+    `ends` has the offsets at which the logs were sealed, for the topics with a handover.
+    """
 
     topic_ids: tuple[bytes, ...]
+    ends: dict[bytes, tuple[int, ...]] = msgspec.field(default_factory=dict)
 
     def execute(self, draft: Draft) -> OperationResult:
+        for mirror in list(draft.image.mirrors.values()):
+            handovers = dict(mirror.handovers)
+            for copy in topics_of(draft.image, mirror.name):
+                if copy.topic_id in self.ends and (one := handover_of(mirror, copy)) is not None:
+                    ends = tuple(max(end, one.end(number)) for number, end in enumerate(self.ends[copy.topic_id]))
+                    handovers[copy.name] = replace(one, ends=ends)
+            if handovers != mirror.handovers:
+                draft.add(r.MirrorChanged(mirror.name, replace(mirror, handovers=handovers)))
         for topic_id in self.topic_ids:
             topic = draft.image.topics_by_id.get(topic_id)
             if topic is not None and is_promoting(draft.image, topic):

@@ -13,6 +13,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.joining.identity import Identity
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
+from broker.metadata.operations.mirrors import first_to_revert
 from broker.metadata.replication.group import MetaGroup, SnapshotLimits
 from broker.metadata.replication.membership import MetaMembers
 from broker.metadata.replication.snapshots import SnapshotFiles
@@ -151,7 +152,9 @@ class Member:
         self.copying = Copying(self.driver)
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
         self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
-        self.cleaning = Cleaning(clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles)
+        self.cleaning = Cleaning(
+            clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles, self._kept_from
+        )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
         self.retention.queues = self.shares.keeper
@@ -334,6 +337,9 @@ class Member:
 
     def _holders(self, group: GroupId) -> frozenset[int]:
         return self._base.image().holders(group)
+
+    def _kept_from(self, topic: str, partition: int) -> int | None:
+        return first_to_revert(self._base.image(), topic, partition)
 
     def _compact(self, now_ms: int) -> None:
         self._ranges.run(now_ms, self.replicas.by_id.values(), self.cleaning.passes)

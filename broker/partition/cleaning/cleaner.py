@@ -116,7 +116,9 @@ class LogCleaner:
             removable = min(removable, limits.removable_below)
         active = {producer_id: frozenset(batch.base_offset for batch in entry.batches) for producer_id, entry in producers.applied.items()}
         aborted = producers.transactions.aborted.ranges(end_offset)
-        return Plan(self._start_offset, end_offset, removable, active, aborted, not self._alone, self._partition.shares.whole_number)
+        return Plan(
+            self._start_offset, end_offset, removable, active, aborted, not self._alone, self._partition.shares.whole_number, limits.kept_from
+        )
 
     def _warn(self, text: str) -> None:
         self.skipped = True

@@ -56,7 +56,7 @@ class Plan(NamedTuple):
     `removable_below`: tombstones and markers below this offset may go, because delete.retention.ms has passed and no replica has older values.
     `producers`: the active producers with the base offsets of the batches by which they are known. `aborted`: (producer id, first offset, offset of
     the marker) of the aborted transactions. `shared`: there are other replicas. `shares_below`: commands of share groups with a lower number
-    may go.
+    may go. `kept_from`: tombstones from this offset on stay, whatever their age.
     """
 
     start_offset: int
@@ -66,6 +66,7 @@ class Plan(NamedTuple):
     aborted: Sequence[tuple[int, int, int]] = ()
     shared: bool = False
     shares_below: int = 0
+    kept_from: int | None = None
 
     @property
     def scan_offset(self) -> int:
@@ -213,7 +214,9 @@ class Compaction:
     def _select(self, records: bytes, batch: Batch) -> tuple[list[int], int, int]:
         """Return (start and end of each run of records that stay, how many stay, their largest timestamp delta)."""
         runs: list[int] = []
-        offsets = (batch.base_offset, batch.last_delta, self.table.end_offset, self._removable_below)
+        kept_from = self._plan.kept_from
+        tombstones = self._removable_below if kept_from is None else min(self._removable_below, kept_from)
+        offsets = (batch.base_offset, batch.last_delta, self.table.end_offset, tombstones)
         position = kept = 0
         max_delta = -1 << 62
         for start in range(0, batch.record_count, RECORDS_PER_STEP):

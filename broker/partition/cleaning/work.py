@@ -20,12 +20,13 @@ from wal.entry import Buffer
 class Limits(NamedTuple):
     """Of one pass. `max_table_bytes`: memory for keys. `bytes_per_second`: 0 for no limit. `removable_below`: where the partition has other replicas,
     tombstones and markers from this offset on must stay (`broker.replicas.agreement`). `patience_s`: for how long the pass may slow down
-    in favour of clients (`cli.pace`)."""
+    in favour of clients (`cli.pace`). `kept_from`: see `Plan`."""
 
     max_table_bytes: int
     bytes_per_second: float
     removable_below: int
     patience_s: float = 0.0
+    kept_from: int | None = None
 
 
 class Steps(Protocol):

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import msgspec
 import pytest
 
 from broker.errors import ErrorCode
@@ -9,7 +10,8 @@ from broker.mirror.comparing import Comparison, compare_batches
 from broker.mirror.copy import Copy
 from broker.mirror.source import Leader
 from broker.partition.config import TopicConfig
-from broker.partition.copy_state import PROMOTED, SEALED
+from broker.partition.copy_state import PROMOTED, SEALED, CopyState
+from broker.partition.state import encode_command
 from broker.protocol._generated.fetch import PartitionData
 from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from broker.records.builder import build_batch, gap_batch, seal
@@ -142,15 +144,15 @@ def test_clients_cannot_change_a_copy():
 def test_a_later_leader_finishes_the_promotion_and_copies_nothing(entries):
     replica = Mirrored()
     replica.take(batch(0, attributes=TRANSACTIONAL_BIT), entries=0)
-    replica.writer.promote()
-    replica.writer.promote()
+    replica.writer.promote(replica.partition.last_stable_offset)
+    replica.writer.promote(replica.partition.last_stable_offset)
     replica.settle()
     assert replica.partition.copy_state.phase == SEALED and replica.produce(idempotent(0)).error == ErrorCode.POLICY_VIOLATION
-    replica.writer.promote()
+    replica.writer.promote(replica.partition.last_stable_offset)
     replica.settle(entries)
     replica.elect()
     assert not replica.writer.copying
-    replica.writer.promote()
+    replica.writer.promote(replica.partition.last_stable_offset)
     replica.settle()
     assert replica.partition.copy_state.phase == PROMOTED
     assert replica.produce(idempotent(0)).base_offset == 2  # the same id and sequence as the copied batch
@@ -220,3 +222,13 @@ def test_compare(ours, compacted, expected):
     result = Comparison(1, 4)
     compare_batches(batch(0, 3) + batch(3) + batch(4)[:-1], ours, compacted, result)
     assert (result.records, result.compacted, result.difference) == expected
+
+
+def test_release_0_2_reads_the_state():
+    """It knows these fields, and skips the later ones."""
+    numbers = ("phase", "start_offset", "epoch", "epoch_offset", "earlier_epoch", "earlier_end", "complete_ms")
+    fields = [*((name, int) for name in numbers), ("stopped", str), ("warning", str), ("copied_ms", int), ("resumed_offset", int)]
+    values = {name: kind(number) for number, (name, kind) in enumerate(fields)}
+    command = encode_command(CopyState(**values, warned_ms=1, sealed_offset=2))
+    old = msgspec.defstruct("Old", fields, array_like=True)
+    assert msgspec.structs.asdict(msgspec.msgpack.decode(command, type=tuple[int, int, old])[2]) == values
