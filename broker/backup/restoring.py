@@ -65,12 +65,14 @@ def restore(
         for partition in topic.partitions:
             log, chain = store.create_group(partition.group_id, topic.name, voters), chains[partition.group_id]
             log.save_hard_state(term, 0)
+            # The chain of a lost partition is older than the cut, so its open transactions are not the ones that were committed then.
+            cut = msgspec.structs.replace(manifest, committed=()) if partition.group_id in image.lost else manifest
             try:
                 start = msgspec.msgpack.decode(downloads.take(chain.start), type=Start) if chain.start else None
                 if topic.name == GROUPS_TOPIC and start is not None:
-                    _begin(log, _groups_state(start.state, manifest.committed))
+                    _begin(log, _groups_state(start.state, cut.committed))
                 elif chain.index:
-                    replica = _replay(start, read_entries(chain, downloads.take), store, log, settings, manifest)
+                    replica = _replay(start, read_entries(chain, downloads.take), store, log, settings, cut)
                     if replica.tier.spans:
                         tiered.append(replica)
             except BackupError as error:

@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from crc32c import crc32c
 
@@ -25,6 +26,7 @@ from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, PrefixClaimed, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, encode_command
+from broker.records.batch import TRANSACTIONAL_BIT
 from broker.records.builder import build_batch
 from broker.records.reader import Record
 from broker.remote.bucket import BucketError, MissingObject, Stored
@@ -318,6 +320,8 @@ def test_a_partition_that_was_lost_in_a_forced_recovery_stays_in_the_backup():
     with closing(World(2)) as world:
         for group in world.groups:
             world.produce(group, b"saved")
+        undecided = build_batch([Record(0, 1, b"key", b"undecided")], producer=(7, 0, 0), base_offset=1, attributes=TRANSACTIONAL_BIT)
+        world.append(world.groups[1], EntryKind.DATA, bytes(undecided))
         world.save()
         del world.replicas[0][world.groups[1]]
         world.image = replace(world.image, version=2, lost=frozenset(world.groups[1:]), cluster_id="ef" * 16)
@@ -326,6 +330,8 @@ def test_a_partition_that_was_lost_in_a_forced_recovery_stays_in_the_backup():
             world.produce(world.groups[0], b"later")
             world.save(after_ms=KEPT_MS)
         assert len(world.bucket.list(MANIFESTS)) < 3 and world.restored() == world.model
+        later_commit = msgspec.structs.replace(world.archive.newest(), committed=(7,))
+        assert restored(world.archive, later_commit).records == world.model
         assert "t-1 is as in the last backup that had it" in describe(world.archive.newest(), set(), False)
 
 
