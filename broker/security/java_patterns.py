@@ -9,6 +9,7 @@ from functools import cache
 from itertools import groupby
 
 _ANY = r"[\s\S]"
+_IN_LINE = r"[^\n\r\x85\u2028\u2029]"
 _POSIX = {
     "Lower": "a-z",
     "Upper": "A-Z",
@@ -40,7 +41,7 @@ def compile_java(pattern: str) -> re.Pattern[str]:
         raise re.error("(?i) together with a Unicode class of one case is not implemented")
     parts: list[str] = []
     flags: list[list[str]] = [[]]  # by open group; in Java, (?i) acts up to the end of its group
-    position = 0
+    position, dot = 0, "." if re.search(r"\(\?[a-z]*s", text) else _IN_LINE
     while match := _TOKEN.match(text, position):
         token, position = match[0], match.end()
         if token == "[":
@@ -50,6 +51,10 @@ def compile_java(pattern: str) -> re.Pattern[str]:
         elif token.startswith("("):
             flags.append([])
             token = token.replace("<", "P<")
+        elif token == ".":
+            token = dot
+        elif token == "{" and text.startswith(",", position):
+            raise re.error("a repetition needs its lowest number, as in {0,3}")
         elif token == "|":
             token = ")" * len(flags[-1]) + "|" + "".join(flags[-1])
         elif token == ")" and len(flags) > 1:

@@ -91,9 +91,17 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
         match = _RULE.match(rest)
         if match is None:
             raise ValueError(f"ssl.principal.mapping.rules is not valid at {rest[:100]!r}; write DEFAULT or RULE:pattern/replacement/[LU]")
-        rules.append(Rule(None, "", "") if match["pattern"] is None else Rule(_compile(match["pattern"]), match["name"], match["case"]))
+        rules.append(Rule(None, "", "") if match["pattern"] is None else _rule(_compile(match["pattern"]), match["name"], match["case"]))
         rest = rest[match.end() :]
     return tuple(rules)
+
+
+def _rule(pattern: re.Pattern[str], name: str, case: str) -> Rule:
+    """A mistyped ${name} would give all certificates the same user. Kafka refuses them."""
+    for reference in re.finditer(r"\\.|\$(?!\d)(?:\{(\w+)\})?", name):
+        if reference[0].startswith("$") and reference[1] not in pattern.groupindex:
+            raise ValueError(f"ssl.principal.mapping.rules has the replacement {name!r}, whose $ names no group; write $1, ${{name}} or \\$")
+    return Rule(pattern, name, case)
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
@@ -104,7 +112,7 @@ def _compile(pattern: str) -> re.Pattern[str]:
 
 
 def _expand(template: str, match: re.Match[str]) -> str:
-    """Java's replacements: $1, ${name} and escapes. References to groups that do not exist stay text."""
+    """Java's replacements: $1, ${name} and escapes. Numbers of groups that do not exist stay text, as in Kafka."""
 
     def value(part: re.Match[str]) -> str:
         return part[1] or match[int(part[2]) if part[2] else part[3]] or ""

@@ -76,6 +76,18 @@ def test_patterns_are_read_as_java_does(pattern, matched, unmatched):
     assert [text for text in f"{matched} {unmatched}".split() if compile_java(pattern).fullmatch(text)] == matched.split()
 
 
+@pytest.mark.parametrize("rule", ["CN=(?<name>.*)/${nmae}/", "CN=(.*)/${1}/", "CN=(?<name>.*)/$name/", "CN=(.{,3}).*/$1/"])
+def test_rules_that_kafka_refuses_do_not_give_many_certificates_one_user(rule):
+    with pytest.raises(ValueError, match="rules has the"):
+        parse_rules(f"RULE:{rule}")
+
+
+@pytest.mark.parametrize("end", "\n\r\x85\u2028\u2029")
+def test_a_dot_matches_no_end_of_a_line(end):
+    subject = f"CN=admin{end}x"
+    assert [user_of(subject, rf"RULE:{flag}CN=(\w+).*/$1/,DEFAULT") for flag in ("", "(?s)")] == [subject, "admin"]
+
+
 def test_random_rules_are_read_or_refused():
     rng, read = random.Random(2), 0
     for _ in range(2_000):
