@@ -111,6 +111,8 @@ def _is_own(settings: Settings, seed: str) -> bool:
 def _take_bootstrap_servers(settings: Settings, own: Endpoint | None, advertised: Endpoint | None, endpoints: list[Endpoint]) -> list[str]:
     """Return the seeds of a dynamic quorum. Their ids are not known, except this node's. A node without seeds creates a cluster."""
     servers = list(dict.fromkeys(items(settings.only_in_kafka.get(_BOOTSTRAP, ""))))
+    if advertised is not None and advertised.host not in (*_WILDCARDS, "localhost", "127.0.0.1", "::1"):
+        endpoints = [one for one in endpoints if one.name == advertised.name]  # all nodes may advertise one host to clients
     hosts = {endpoint.host for endpoint in endpoints}
     if own is not None and own.host in (*_WILDCARDS, "localhost", "127.0.0.1"):
         hosts |= {"localhost", "127.0.0.1", "::1", socket.gethostname()}

@@ -68,6 +68,11 @@ def test_a_dynamic_quorum_has_seeds_without_ids(servers, seeds, address):
     assert (" ".join(map(str, node.seeds)), node.advertised_raft_address) == (seeds, address)
 
 
+def test_a_host_that_all_nodes_advertise_to_clients_makes_none_a_cluster_of_its_own():
+    lines = "advertised.listeners=PLAINTEXT://all:30002,CONTROLLER://b:9193\ncontroller.quorum.bootstrap.servers=all:9193"
+    assert list(map(str, node_config(read(NODE + lines)).seeds)) == ["?@all:9193"]
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
 def test_encodings(encoding):
     assert read("broker.rack=Zü\\\r\n  rich \r\n", encoding=encoding).kafka == {"broker.rack": "Zürich"}
