@@ -281,13 +281,14 @@ class TokensChanged(RecordBase, frozen=True, omit_defaults=True):
 
 class PrefixClaimed(RecordBase, frozen=True, omit_defaults=True):
     """The cluster may have written these `tokens` to the owner records under `url`. `origin`: its first id. `history` changes when it takes the
-    prefix over. `places`: the addresses of its brokers."""
+    prefix over. `places`: the addresses of its brokers. `directories`: what tells their data directories from copies."""
 
     url: str
     origin: str
     history: str
     tokens: tuple[str, ...]
     places: dict[int, str] = {}
+    directories: dict[int, str] = {}
 
 
 class OperationApplied(RecordBase, frozen=True, omit_defaults=True):

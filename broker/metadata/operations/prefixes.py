@@ -22,13 +22,17 @@ def origin_of(image: MetadataImage) -> str:
 
 
 class ClaimPrefix(OperationBase, frozen=True, omit_defaults=True):
-    """Remember `token` before it is written. `seen`: the token of the newest record, "" if there is none. `force`: an administrator's decision."""
+    """Remember `token` before it is written. `seen`: the token of the newest record, "" if there is none. `force`: an administrator's decision.
+
+    `directory`: a text that no copy of the node's data directory has, or "".
+    """
 
     url: str
     node_id: int
     seen: str
     token: str
     force: bool = False
+    directory: str = ""
 
     def execute(self, draft: Draft) -> OperationResult:
         image, places = draft.image, places_of(draft.image)
@@ -36,11 +40,13 @@ class ClaimPrefix(OperationBase, frozen=True, omit_defaults=True):
         known = not self.seen or any(self.seen in claim.tokens for claim in image.prefixes.values())
         if not known and not self.force:
             raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "a copy of this cluster, or the original of this copy, has used it since")
-        if self.seen and not self.force and before is not None and before.places and before.places.get(self.node_id) != places.get(self.node_id):
+        directories = {node: one for node, one in before.directories.items() if node in places} if before is not None else {}
+        moved = before is not None and before.places and before.places.get(self.node_id) != places.get(self.node_id)
+        if self.seen and not self.force and moved and not (self.directory and self.directory == directories.get(self.node_id)):
             # The original may be idle and still run. In a real cluster, a node that has kept its address accepts the new ones.
             raise KafkaError(ErrorCode.FENCED_INSTANCE_ID, "this cluster has used it from other addresses, so these nodes may be a copy")
         earlier = [token for token in before.tokens if token != self.seen] if before is not None else []
         tokens = (*earlier[2 - TOKENS_KEPT :], *([self.seen] if self.seen and known else []), self.token)
         history = before.history if before is not None and self.seen and known else self.token
-        draft.add(PrefixClaimed(self.url, origin_of(image), history, tokens, places))
+        draft.add(PrefixClaimed(self.url, origin_of(image), history, tokens, places, directories | {self.node_id: self.directory}))
         return OperationResult()

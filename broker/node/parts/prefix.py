@@ -7,8 +7,10 @@ it has stopped doing so. A copy that was taken before any of these does not know
 from __future__ import annotations
 
 import asyncio
+import os
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import RELEASE_0_3, is_finalized
@@ -35,11 +37,21 @@ class NotOwner(BucketError):
     """Another cluster may need the objects."""
 
 
+def identity_of(directory: str) -> str:
+    """The same in every container that mounts the directory, or "" if unknown. A disk's image keeps the inodes, so the boot counts too."""
+    try:
+        found = os.stat(directory)
+        return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {found.st_dev} {found.st_ino}"
+    except OSError:
+        return ""
+
+
 class Prefix:
     """`_owed`: this node has started or has used the bucket since its last record. It writes another at `_quiet_ms`."""
 
     def __init__(self, base: NodeBase, store: Store) -> None:
         self._base, self._store = base, store
+        self._directory = identity_of(base.directory)
         self._lock = asyncio.Lock()
         self._seen = ""
         self._valid_until_ms = self._retry_ms = self._quiet_ms = 0
@@ -125,7 +137,7 @@ class Prefix:
                 raise self._refuse(f"it belongs to cluster {owner.cluster_id}")
             try:
                 await base.controller.submit(
-                    ClaimPrefix(self._store.url, base.node_id, owner.token if owner else "", token, force), INTERNAL_TIMEOUT_MS
+                    ClaimPrefix(self._store.url, base.node_id, owner.token if owner else "", token, force, self._directory), INTERNAL_TIMEOUT_MS
                 )
             except KafkaError as error:
                 if error.code != ErrorCode.FENCED_INSTANCE_ID or owner is None:
