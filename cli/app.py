@@ -53,6 +53,7 @@ SetFlag = Annotated[
 ]
 KafkaSettingFlag = Annotated[list[str] | None, typer.Option("--kafka-setting", help="Set a Kafka broker setting, as name=value; may be repeated.")]
 RestoreFlag = Annotated[str | None, typer.Option("--restore-from", help="URL of a backup with which a new cluster begins.")]
+PartialFlag = Annotated[bool, typer.Option("--allow-partial", help="With --restore-from: go on without missing or damaged objects.")]
 PathFlag = Annotated[Path, typer.Option("--path", help="File or directory of the log.")]
 TextOrJson = Annotated[str, typer.Option("--format", help="text or json.")]
 
@@ -122,6 +123,13 @@ def version() -> None:
     print(describe())
 
 
+def _check_partial(allow_partial: bool, restore_from: str | None) -> None:
+    if allow_partial and restore_from is None:
+        from cli.exits import Exit, StartError
+
+        raise StartError(Exit.USAGE, "--allow-partial needs --restore-from")
+
+
 @app.command()
 def start(
     config: ConfigFlag = None,
@@ -142,6 +150,7 @@ def start(
     extra: SetFlag = None,
     restore_from: RestoreFlag = None,
     take_over: Annotated[bool, typer.Option("--take-over", help="With --restore-from: lock the old cluster out of that URL.")] = False,
+    allow_partial: PartialFlag = False,
 ) -> None:
     """Start one node. Without a configuration it is a single-node broker."""
     flags: dict[str, Any] = {
@@ -160,11 +169,12 @@ def start(
         "log_format": log_format,
     }
     settings = _settings(config, flags, extra, kafka_setting)
+    _check_partial(allow_partial, restore_from)
     if restore_from is not None:
         from cli import restore
         from cli.config import node_config
 
-        restore.run(node_config(settings), restore_from, take_over, asks_seeds=True)
+        restore.run(node_config(settings), restore_from, take_over, asks_seeds=True, allows_partial=allow_partial)
     elif take_over:
         from cli.exits import Exit, StartError
 
@@ -185,6 +195,7 @@ def dev(
     restart: Annotated[bool, typer.Option("--restart", help="Restart nodes that crash. By default they stay down.")] = False,
     kafka_setting: KafkaSettingFlag = None,
     restore_from: RestoreFlag = None,
+    allow_partial: PartialFlag = False,
 ) -> None:
     """Run a cluster as local processes on loopback. Ctrl-C stops it."""
     from cli.config import load
@@ -193,6 +204,7 @@ def dev(
     settings = _pairs(kafka_setting, "--kafka-setting")
     _warn(load({}, {}, None, settings))
     _text_or_json(output_format)
+    _check_partial(allow_partial, restore_from)
     raise typer.Exit(
         run(
             DevOptions(
@@ -205,6 +217,7 @@ def dev(
                 settings,
                 workers=workers,
                 restore_from=restore_from,
+                allow_partial=allow_partial,
             )
         )
     )

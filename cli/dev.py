@@ -45,6 +45,7 @@ class DevOptions:
     ready_seconds: float = READY_SECONDS
     workers: int = 1
     restore_from: str | None = None
+    allow_partial: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,14 +330,14 @@ class DevCluster:
             self._kill.set()
         self._stop.set()
 
-    def restore(self, url: str) -> None:
+    def restore(self, url: str, allows_partial: bool) -> None:
         """Fill the first node's directory from a backup. Call it before `run`."""
         from cli import restore
         from cli.config import load, node_config
 
         self._prepare()
         keys = {name: value for name, value in os.environ.items() if name.startswith("CHRONIK_REMOTE_")}
-        restore.run(node_config(load({}, keys, self._plans[0].config_path)), url)
+        restore.run(node_config(load({}, keys, self._plans[0].config_path)), url, allows_partial=allows_partial)
 
     def _prepare(self) -> None:
         first, last = outgoing_ports()
@@ -473,5 +474,5 @@ def run(options: DevOptions) -> int:
     """Run the cluster until a signal. Raises ConfigError and StartError for problems that the user can solve."""
     cluster = DevCluster(options)
     if options.restore_from is not None:
-        cluster.restore(options.restore_from)
+        cluster.restore(options.restore_from, options.allow_partial)
     return asyncio.run(cluster.run())

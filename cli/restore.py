@@ -6,14 +6,15 @@ import secrets
 import shutil
 import sys
 import time
+from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 
-from broker.backup.archive import Archive, BackupError, Manifest
-from broker.backup.restoring import restore, saved_image, take_over
+from broker.backup.archive import Archive, BackupError, Damaged, Manifest
+from broker.backup.losses import Losses, moment
+from broker.backup.restoring import restore, take_over
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
 from broker.metadata.records import PrefixClaimed
@@ -33,13 +34,16 @@ from wal.settings import WalSettings
 REPORT_FILE = "restored.txt"
 
 
-def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool = False) -> None:
+def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool = False, allows_partial: bool = False) -> None:
     """Restore, if this node creates the cluster and has not done so yet. Writes to the bucket only if it `takes_over`. Raises StartError.
 
-    `asks_seeds`: the other seeds are started independently, and may have a cluster already.
+    `asks_seeds`: the other seeds are started independently, and may have a cluster already. `allows_partial`: see `Losses`.
     """
     directory, creator = config.data_dir, min((seed.node_id for seed in config.seeds), default=config.node_id)
     report, heading = directory / REPORT_FILE, f"Restored from {url}\n"
+    if takes_over and allows_partial:
+        reason = "the new cluster would delete the objects that a repair needs"
+        raise StartError(Exit.USAGE, f"--allow-partial does not go with --take-over, because {reason}; give it another remote.url instead")
     if creator < 0:
         raise StartError(
             Exit.USAGE, "--restore-from needs the ids of all nodes; for this start, write them in controller.quorum.voters or seed_nodes"
@@ -53,6 +57,7 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
         raise StartError(Exit.DATA_DIRECTORY, f"--restore-from needs an empty data directory, but {directory} has data; choose another or empty it")
     if config.remote.url.rstrip("/") == url.rstrip("/") and not takes_over:
         advice = "add --take-over if this cluster replaces the old one; for a rehearsal, give it another remote.url or none"
+        advice = "with --allow-partial, give the new cluster another remote.url" if allows_partial else advice
         raise StartError(Exit.USAGE, f"remote.url is the backup that is restored; {advice}")
     check_not_kafkas(directory)
     file_modes.restrict_new_files()
@@ -61,12 +66,10 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
         if url.startswith("file://") and not Path(url.removeprefix("file://")).is_dir():
             raise BackupError(f"{url} is not a directory")
         archive = Archive(open_bucket(replace(config.remote, url=url)))
-        manifest = archive.newest()
-        if manifest is None:
-            raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
+        manifest, skipped = _newest(archive, allows_partial)
         if asks_seeds:
             wait_for_empty_seeds(config)
-            manifest = archive.newest() or manifest  # the wait may have been long
+            manifest, skipped = _newest(archive, allows_partial)  # the wait may have been long
         if (size_bytes := manifest.size_bytes()) > (free_bytes := shutil.disk_usage(directory).free):
             raise BackupError(f"the backup has {size_bytes:,} bytes, but {directory} has room for {free_bytes:,}; give this node a larger disk")
         cluster_id, claim = secrets.token_hex(16), None
@@ -76,15 +79,31 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
         print(f"Restoring backup {manifest.number}: {manifest.size_bytes():,} bytes", file=sys.stderr)
         if config.kafka_setup:
             mark(directory)
-        prefixes = _fill(config, archive, manifest, cluster_id, claim)
-        report.write_text(heading + describe(manifest, prefixes, takes_over))
+        prefixes = _fill(config, archive, manifest, cluster_id, claim, losses := Losses(allows_partial))
+        report.write_text(heading + describe(manifest, prefixes, takes_over, losses.lines, skipped))
     except (BackupError, BucketError, WalError, OSError) as error:
         advice = f"; empty {directory} before the next attempt" if has_data(directory) else ""
+        if isinstance(error, Damaged) and not allows_partial:
+            advice += ". If the object cannot be repaired, --allow-partial restores the rest, with another remote.url and without --take-over"
         raise StartError(Exit.UNEXPECTED, f"the restore has failed: {error}{advice}") from error
     print(report.read_text(), end="", file=sys.stderr)
 
 
-def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: str, claim: PrefixClaimed | None) -> set[str]:
+def _newest(archive: Archive, allows_partial: bool) -> tuple[Manifest, list[str]]:
+    """Also returns why newer manifests were passed over."""
+    skipped: list[str] = []
+    for found in archive.newest_first():
+        if isinstance(found, Manifest):
+            return found, skipped
+        if not allows_partial:
+            raise found
+        skipped.append(str(found).partition(";")[0])
+    if skipped:
+        raise BackupError(f"no manifest can be used: {skipped[0]}")
+    raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
+
+
+def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: str, claim: PrefixClaimed | None, losses: Losses) -> set[str]:
     """The identity is saved last: without it, no node starts with these logs."""
     files, directory = RealFileSystem(), str(config.data_dir)
     settings = WalSettings(segment_bytes=config.storage.segment_size_bytes)
@@ -92,7 +111,7 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: 
     try:
         mark_for_ranges(files, directory)
         store.access.ranges = True
-        prefixes = restore(archive, manifest, store, config, cluster_id, claim)
+        prefixes = restore(archive, manifest, store, config, cluster_id, claim, losses)
     finally:
         store.close()
     identity = as_member(new_identity(config.node_id, secrets.token_hex(16)))
@@ -100,19 +119,16 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: 
     return prefixes
 
 
-def describe(manifest: Manifest, prefixes: set[str], taken_over: bool) -> str:
-    image = saved_image(manifest)
-    lost = {
-        f"{topic.name}-{one.partition}": one.group_id for topic in image.topics.values() for one in topic.partitions if one.group_id in image.lost
-    }
-    moment = f"{datetime.fromtimestamp(manifest.time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    lines = [f"Saved at {moment}, with these faults:" if lost else f"Complete up to {moment}. No transaction is torn."]
-    for name, group in lost.items():
-        state = "is as in the last backup that had it" if group in manifest.chains else "is empty"
-        lines.append(f"{name} {state}, because it was lost in a forced recovery.")
-    lines += [f"Tiered records stay in {url}, so keep it. Their objects exist; kraft-ctl remote verify reads them." for url in sorted(prefixes)]
+def describe(manifest: Manifest, prefixes: set[str], taken_over: bool, faults: Sequence[str], skipped: Sequence[str] = ()) -> str:
+    saved = moment(manifest.time_ms)
+    lines = [f"Saved at {saved}, with these faults:" if faults or skipped else f"Complete up to {saved}. No transaction is torn."]
+    lines += [f"{reason}, so everything after that time is lost." for reason in skipped]
+    if faults:
+        lines += [*faults, "Transactions that wrote to these partitions may be torn. No aborted record appears."]
+    lines += [f"Tiered records stay in {url}, so keep it. Only their indexes were read; run kraft-ctl remote verify." for url in sorted(prefixes)]
     if taken_over:
         lines.append("The old cluster can no longer change the bucket.")
     elif prefixes:
-        lines.append("The old cluster still owns its prefix, and deletes tiered records there if it runs. --take-over prevents that.")
+        advice = "" if faults or skipped else " --take-over prevents that."
+        lines.append(f"The old cluster still owns its prefix, and deletes tiered records there if it runs.{advice}")
     return "\n".join(lines) + "\n"

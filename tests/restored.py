@@ -39,11 +39,11 @@ class Restored(NamedTuple):
     copies: dict[bytes, CopyState]
 
 
-def restored(archive, manifest=None):
+def restored(archive, manifest=None, losses=None):
     files, config = MemoryFileSystem(Random(0)), NodeConfig(0, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         store.access.ranges = True
-        restore(archive, manifest or archive.newest(), store, config, "cd" * 16)
+        restore(archive, manifest or archive.newest(), store, config, "cd" * 16, losses=losses)
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {}, {})
         assert all(one.first_voters == (ZERO,) for topic in found.image.topics.values() for one in topic.partitions)
@@ -73,7 +73,7 @@ def restored(archive, manifest=None):
 
 def _blocks(bucket, spans, start, end):
     for span in spans:
-        if span.end_offset > start and span.first_offset < end:
+        if span.length and span.end_offset > start and span.first_offset < end:
             data = check_bytes(span, bucket.get(span.name, span.position, span.position + span.length))
             yield from _blocks(bucket, unpack_index(data), start, end) if span.level else (data[: span.size_bytes],)
 

@@ -23,6 +23,10 @@ class BackupError(Exception):
     """A backup cannot be made or restored. The text is for operators."""
 
 
+class Damaged(BackupError):
+    """An object is missing or damaged, not just out of reach."""
+
+
 class Piece(msgspec.Struct, frozen=True, array_like=True):
     """A part of an object: entries up to `index`, or the state after it. `level`: how often its entries were merged."""
 
@@ -70,7 +74,8 @@ class Chain(msgspec.Struct, frozen=True, array_like=True):
 class Manifest(msgspec.Struct, frozen=True):
     """A whole backup. `origin`: the cluster's first id. `term`: the highest of any partition.
 
-    `committed`: the producers whose open transactions were committed.
+    `committed`: the producers whose open transactions were committed. `stale`: the partitions that had no leader, each with the time of the backup
+    that its chain is from, or 0 if it has none.
     """
 
     number: int
@@ -81,6 +86,7 @@ class Manifest(msgspec.Struct, frozen=True):
     metadata: bytes
     chains: dict[bytes, Chain]
     committed: tuple[int, ...] = ()
+    stale: dict[bytes, int] = {}
 
     def object_names(self) -> set[str]:
         return {name for chain in self.chains.values() for name in chain.object_names()}
@@ -127,12 +133,20 @@ class Archive:
         if data.startswith(MAGIC) and data[-4:] == crc32c(data[:-4]).to_bytes(4, "little"):
             with suppress(msgspec.MsgspecError):
                 return msgspec.msgpack.decode(data[len(MAGIC) : -4], type=kind)
-        raise BackupError(f"{name} is damaged or from another version; move it away to use the backup before it")
+        raise Damaged(f"{name} is damaged or from another version; move it away to use the backup before it")
 
     def newest(self) -> Manifest | None:
         """A damaged manifest is an error: an older one never takes its place unnoticed."""
         manifests = self._numbered(MANIFESTS)
         return self._unseal(manifests[-1][1], Manifest) if manifests else None
+
+    def newest_first(self) -> Iterator[Manifest | Damaged]:
+        """All manifests, or why they cannot be used."""
+        for _, name in reversed(self._numbered(MANIFESTS)):
+            try:
+                yield self._unseal(name, Manifest)
+            except (Damaged, MissingObject) as error:
+                yield Damaged(str(error))
 
     def manifest(self, number: int) -> Manifest:
         return self._unseal(manifest_name(number), Manifest)
@@ -171,17 +185,25 @@ class Archive:
         return manifests + [name for number, name in found if number <= oldest.number and name not in used], names
 
     def read(self, piece: Piece) -> bytes:
+        return read_part(self.bucket, piece.name, piece.position, piece.size_bytes, piece.crc)
+
+
+def read_part(bucket: Bucket, name: str, position: int, size_bytes: int, crc: int) -> bytes:
+    """Raises Damaged, or BackupError if the bucket does not answer."""
+    try:
         try:
-            data = self.bucket.get(piece.name, piece.position, piece.position + piece.size_bytes)
-        except BucketError as error:
-            raise BackupError(str(error)) from error
-        if len(data) != piece.size_bytes or crc32c(data) != piece.crc:
-            raise BackupError(f"{piece.name} is damaged after position {piece.position}")
-        return data
+            data = bucket.get(name, position, position + size_bytes)
+        except BucketError:  # a range of an object that is too short fails like any request
+            data = bucket.get(name)[position : position + size_bytes]
+    except BucketError as error:
+        raise (Damaged if isinstance(error, MissingObject) else BackupError)(str(error)) from error
+    if len(data) != size_bytes or crc32c(data) != crc:
+        raise Damaged(f"{name} is damaged after position {position}")
+    return data
 
 
 def read_entries(chain: Chain, read: Callable[[Piece], bytes]) -> Iterator[list[Entry]]:
-    """All entries after the chain's start, piece by piece. Raises BackupError at a gap."""
+    """All entries after the chain's start, piece by piece. Raises Damaged at a gap."""
     last, offset = (chain.start.index, chain.start.end_offset) if chain.start else (0, 0)
     for piece in chain.pieces:
         entries = []
@@ -193,9 +215,9 @@ def read_entries(chain: Chain, read: Callable[[Piece], bytes]) -> Iterator[list[
             if index - entry.merged <= last:
                 entry = range_entry(term, last + 1, index, offset, base_offset + count)
             if (index - entry.merged, entry.base_offset) != (last + 1, offset):
-                raise BackupError(f"{piece.name} does not continue the log at offset {offset}")
+                raise Damaged(f"{piece.name} does not continue the log at offset {offset}")
             entries.append(entry)
             last, offset = index, base_offset + count
         yield entries
     if last < chain.index:
-        raise BackupError(f"the entries from offset {offset} on are missing")
+        raise Damaged(f"the entries from offset {offset} on are missing")

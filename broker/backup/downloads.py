@@ -20,9 +20,12 @@ class Downloads:
         self._running: deque[tuple[Piece, Future[bytes]]] = deque()
 
     def take(self, piece: Piece) -> bytes:
-        """Blocks. Raises BackupError."""
-        while len(self._running) < AHEAD_PIECES and (later := next(self._pieces, None)) is not None:
-            self._running.append((later, start_thread(self._archive.read, later)))
-        first, data = self._running.popleft()
-        check(first is piece, "the pieces of a backup must be taken in order")
-        return data.result()
+        """Blocks. Earlier pieces that were not taken are dropped. Raises BackupError."""
+        while True:
+            while len(self._running) < AHEAD_PIECES and (later := next(self._pieces, None)) is not None:
+                self._running.append((later, start_thread(self._archive.read, later)))
+            check(bool(self._running), "the pieces of a backup must be taken in order")
+            first, data = self._running.popleft()
+            if first is piece:
+                return data.result()
+            data.exception()  # waits, so that the number of threads stays limited

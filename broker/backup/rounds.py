@@ -1,4 +1,4 @@
-"""Makes one backup after the other, on the leader of `__meta`. A manifest is published only if it has every partition at one cut.
+"""Makes one backup after the other, on the leader of `__meta`. A manifest has all partitions at one cut, except those that it calls stale.
 
 Uploads that end in no manifest are kept as progress, in memory and in the bucket. Each further attempt therefore has less to do.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Set
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -33,6 +33,8 @@ CUT_ATTEMPTS = 3
 AGAIN_S = 0.3
 CHAINS_PER_STEP = 5_000
 PROGRESS_MS = 30_000
+LEADERLESS_MS = 30_000
+"""A backup waits this long for a partition without a leader, so that an election tears no transaction."""
 KEPT_MS = 3_600_000
 """A backup stays whole for this long after the next one, for restores that are reading it."""
 
@@ -62,13 +64,18 @@ def _without(names: set[str], chains: dict[bytes, Chain]) -> dict[bytes, Chain]:
 
 
 class Rounds:
-    """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated."""
+    """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated.
+
+    `stale`: the names of the partitions that the newest backup has in an older state.
+    """
 
     def __init__(self, context: RoundContext) -> None:
         self._context, self._store = context, context.store
         self.last: Manifest | None = None
         self.complete_ms = self.size_bytes = 0
         self.obstacle = ""
+        self.stale: list[str] = []
+        self._missing_ms: dict[bytes, int] = {}  # since when each partition has had no leader
         self._loaded = False
         self._progress = Progress(0, "", {})
         self._unnoted = self._noted = False  # there is progress that the bucket lacks; the bucket has some
@@ -137,7 +144,7 @@ class Rounds:
         if (last.number if last else 0) < (self.last.number if self.last else 0):
             self._oldest, self._collected = None, 0  # the prefix was emptied
         if last != self.last:
-            self.complete_ms = last.time_ms if last is not None and last.history == self._history() else 0
+            self.complete_ms = min([last.time_ms, *last.stale.values()]) if last is not None and last.history == self._history() else 0
         self.last, self._loaded, self._noted = last, True, noted is not None
         self.size_bytes = last.size_bytes() if last else 0
         if noted is not None and (noted.number, noted.history) != (self._progress.number, self._progress.history) and self._is_current(noted):
@@ -154,6 +161,10 @@ class Rounds:
         attempt, time_ms, cut = await self._cut()
         saved = last.chains if last is not None and last.history == history else {}
         lost = _lost_chains(cut.image, last)
+        kept = {group: saved[group] for group in cut.missing if group in saved}
+        stale = {group: last.stale.get(group, last.time_ms) if last is not None and group in kept else 0 for group in cut.missing}
+        # The objects of a partition without a leader cannot be replaced yet.
+        replaced = self.unusable.difference(*(chain.object_names() for chain in kept.values()))
         if unusable := set(self.unusable):
             saved, lost = _without(unusable, saved), _without(unusable, lost)
             self._progress = Progress(self._progress.number, history, _without(unusable, self._progress.chains))
@@ -163,7 +174,7 @@ class Rounds:
             if end.last_index and (group in progress.chains or (chain.term, chain.index) != end[:2]):
                 work.setdefault(end.broker, {})[group] = chain
         metadata = self._encode(cut.image)
-        if work or unusable or last is None or (history, metadata, cut.committed) != (last.history, last.metadata, last.committed):
+        if work or replaced or last is None or (history, metadata, cut.committed, stale) != (last.history, last.metadata, last.committed, last.stale):
             request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), progress.number, time_ms, self.complete_ms)
             results = await asyncio.gather(*(self._save(request, broker, some) for broker, some in work.items()), return_exceptions=True)
             for result in results:
@@ -173,13 +184,23 @@ class Rounds:
             if obstacle := next(filter(None, map(str, results)), "") or self._outdated(cut.image, history, time_ms):
                 self.obstacle = obstacle
                 return False
-            chains = lost | {group: progress.chains.get(group) or saved.get(group, Chain()) for group in cut.ends}
-            term = max([end.term for end in cut.ends.values()] + [chain.term for chain in lost.values()], default=0)
+            chains = lost | kept | {group: progress.chains.get(group) or saved.get(group, Chain()) for group in cut.ends}
+            term = max([end.term for end in cut.ends.values()] + [chain.term for chain in (lost | kept).values()], default=0)
             origin = origin_of(context.image())
-            await self._publish(Manifest(progress.number, origin, history, time_ms, term, metadata, chains, cut.committed))
-            self.unusable -= unusable
-        self.complete_ms = time_ms
+            await self._publish(Manifest(progress.number, origin, history, time_ms, term, metadata, chains, cut.committed, stale))
+            self.unusable -= replaced
+        self.stale = list(cut.missing.values())
+        if not stale:
+            self.complete_ms = time_ms
         return True
+
+    def _may_lack(self, groups: Set[bytes]) -> bool:
+        """A chain of another history cannot be kept, and may be the only copy of its partition."""
+        last, now_ms = self.last, self._context.wall_time_ms()
+        self._missing_ms = {group: self._missing_ms.get(group, now_ms) for group in groups}
+        if last is not None and last.history != self._history() and not groups.isdisjoint(last.chains):
+            return False
+        return all(now_ms >= since_ms + LEADERLESS_MS or (last is not None and group in last.stale) for group, since_ms in self._missing_ms.items())
 
     def _outdated(self, image: MetadataImage, history: str, time_ms: int) -> str:
         """Tiering keeps the objects of a deleted topic only for a while, unless a published manifest has it."""
@@ -209,7 +230,7 @@ class Rounds:
             attempt, time_ms = self._context.new_id(), self._context.wall_time_ms()
             self._context.image()
             try:
-                return attempt, time_ms, await cut_cluster(partial(self._ask_all, attempt), self._context.image)
+                return attempt, time_ms, await cut_cluster(partial(self._ask_all, attempt), self._context.image, self._may_lack)
             except BackupError:
                 attempts_left -= 1
                 if not attempts_left:

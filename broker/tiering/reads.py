@@ -64,6 +64,8 @@ class Reads:
         for span in islice(self._store.walk(tier.spans, offset), BLOCKS_MAX):
             if max_bytes <= 0 or span.level or span.first_offset > offset or (data := self._store.cached(span)) is None:
                 break
+            if found and not span.length:
+                break  # a restore may have lost the marker of an abort here, and clients keep aborts until the end of a response
             found.append(unpack_block(span, data))
             max_bytes -= span.size_bytes if span.first_offset == offset else 1
             offset = span.end_offset

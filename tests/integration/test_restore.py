@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 import chronik
 from benchmarks.ports import free_base
 from broker.backup.archive import Archive
+from broker.backup.restoring import saved_image
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
 from tests.integration import test_mirror
@@ -117,12 +118,61 @@ def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store)
     try:
         node.start()
         assert node.process.wait(60) == 1
-        assert gone in node.log_tail() and "Complete" not in node.log_tail()
+        assert gone in node.log_tail() and "Complete" not in node.log_tail() and "--allow-partial" in node.log_tail()
         node.flags = []
         node.start()
         assert node.process.wait(60) == 4
+        node.flags = ["--restore-from", remote.url, "--allow-partial", "--take-over"]
+        node.start()
+        assert node.process.wait(60) == 2 and "does not go with" in node.log_tail()
     finally:
         node.kill()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(240)
+def test_a_partial_restore_serves_all_that_it_does_not_name(tmp_path):
+    url = f"file://{tmp_path}/bucket"
+    archive = Archive(open_bucket(RemoteConfig(url=url)))
+    environment = {**GROUPS, "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    with ProcessCluster(tmp_path / "old", 1, environment | {"CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "500"}) as cluster:
+        for topic in ("ticks", "orders"):
+            make_topic(cluster, topic, replicas=1)
+        make_topic(cluster, "clicks", replicas=1, settings={**TIERED, "local.retention.bytes": "1"})
+        for part in range(3):  # each becomes at least one object
+            produce(producer_of(cluster), "clicks", VALUES[400 * part : 400 * (part + 1)])
+            wait_tier(cluster, "local_start_offset", 400 * part + 100)
+        produce(producer_of(cluster), "orders", [b"kept"])
+        wait_saved(cluster, archive)
+        produce(producer_of(cluster), "orders", [b"lost"])
+        wait_saved(cluster, archive)
+        with group_of(cluster) as group:
+            group.commit(offsets=[TopicPartition("orders", 0, 2)], asynchronous=False)
+        wait_saved(cluster, archive)
+    manifest = archive.newest()
+    piece = manifest.chains[saved_image(manifest).topics["orders"].partitions[0].group_id].pieces[-1]
+    data = bytearray(archive.bucket.get(piece.name))
+    data[piece.position] ^= 1
+    archive.bucket.put(piece.name, bytes(data))
+    sorted((tmp_path / "bucket").glob("topics/*/*/0/*/*"))[1].write_bytes(b"cut")
+    objects = archive.bucket.list()
+
+    cluster = restoring(tmp_path / "new", 2, url, environment | {"CHRONIK_REMOTE_URL": f"file://{tmp_path}/other"})
+    cluster.nodes[1].flags.append("--allow-partial")
+    with cluster:
+        report = (cluster.nodes[1].directory / "data" / "restored.txt").read_text()
+        assert report in cluster.nodes[1].log.read_text() and "orders-0: offsets 1 to 1 are lost" in report and "Complete" not in report
+        ranges = re.findall(r"clicks-0: offsets (\d+) to (\d+) are lost", report)
+        kept = [value for offset, value in enumerate(VALUES) if not any(int(first) <= offset <= int(last) for first, last in ranges)]
+        assert ranges and kept[0] == VALUES[0] and consume(cluster, "clicks", len(kept)) == kept
+        with group_of(cluster) as group:
+            assert group.committed([TopicPartition("orders", 0)], 60)[0].offset == 1
+        assert produce(producer_of(cluster), "orders", [b"next"]) == [1]
+        assert consume(cluster, "orders", 2) == [b"kept", b"next"]
+        wait_saved(cluster, Archive(open_bucket(RemoteConfig(url=f"file://{tmp_path}/other"))))
+        assert "problems: 0" in test_mirror.ctl(cluster, "remote verify")
+        assert cluster.surprises() == []
+    assert archive.bucket.list() == objects
 
 
 def registry_port(directory):

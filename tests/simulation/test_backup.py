@@ -68,14 +68,14 @@ class Backups(Tiers):
         for process in self.cluster.nodes.values():
             process.configure = lambda config: replace(config, remote=remote, kafka={**config.kafka, **BROKERS})
 
-    async def _cut_amid_commits(self, ask, image):
+    async def _cut_amid_commits(self, ask, image, may_lack):
         async def slowly(step):
             for job in self.jobs:
                 job.wake()
             await asyncio.sleep(self.random.uniform(0, 0.02))
             return await ask(step)
 
-        return await cutting.cut_cluster(slowly, image)
+        return await cutting.cut_cluster(slowly, image, may_lack)
 
     def _delaying(self, route):
         """Some markers are late, so that a decided transaction can last for a whole cut."""
@@ -239,6 +239,11 @@ def leaderless(backups):
     process = cluster.nodes[backups._image().topics["alone"].partitions[0].replicas[0]]
     process.crash("all")
     backups._wait("the problem", lambda: any("no leader of alone-0" in text for one in backups._serving() for text in shown(one).get(BEHIND, ())))
+    backups._wait("the others", lambda: any("without alone-0" in text for one in backups._serving() for text in shown(one).get(BEHIND, ())))
+    backups.bucket.failure_rate = 0
+    first = backups.archive.newest()
+    backups._wait("further backups", lambda: max(backups.checked) > archive.manifest_name(first.number + 1))
+    assert list(first.stale) == [backups._image().topics["alone"].partitions[0].group_id]
     process.start()
     backups._wait_saved()
     backups._wait("health", lambda: not any(BEHIND in shown(one) for one in backups._serving()))
@@ -331,7 +336,7 @@ MUTANTS = {
     "commits during the cut": (faults, (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
     "decided commits aborted": (
         faults,
-        (cutting, "ClusterCut", lambda image, ends, _: rounds.ClusterCut(image, ends, ())),
+        (cutting, "ClusterCut", lambda image, ends, _, missing: rounds.ClusterCut(image, ends, (), missing)),
     ),
     "partitions cut before the pause": (faults, (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
     "manifest before its objects": (faults, (saving.Saver, "flush", flush_without_waiting), (rounds.Rounds, "_check_shared", nothing)),

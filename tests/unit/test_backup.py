@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -13,6 +13,7 @@ from crc32c import crc32c
 from broker.backup import rounds, saving, verifying
 from broker.backup.archive import DATA, MANIFESTS, PROGRESS, Archive, BackupError, read_entries
 from broker.backup.cutting import cut_cluster
+from broker.backup.losses import Losses
 from broker.backup.rounds import KEPT_MS, RoundContext, Rounds
 from broker.backup.source import Response, Source
 from broker.config import RemoteConfig
@@ -332,7 +333,8 @@ def test_a_partition_that_was_lost_in_a_forced_recovery_stays_in_the_backup():
         assert len(world.bucket.list(MANIFESTS)) < 3 and world.restored() == world.model
         later_commit = msgspec.structs.replace(world.archive.newest(), committed=(7,))
         assert restored(world.archive, later_commit).records == world.model
-        assert "t-1 is as in the last backup that had it" in describe(world.archive.newest(), set(), False)
+        restored(world.archive, losses=(losses := Losses()))
+        assert "t-1 is as in the last backup that had it" in describe(world.archive.newest(), set(), False, losses.lines)
 
 
 def test_no_backup_is_published_without_a_partition(world):
@@ -416,6 +418,17 @@ def test_commits_go_on_if_the_leader_of_the_backup_is_lost():
     assert (ran, gate.running) == ([], 0)
     timers[1]()
     assert (ran, gate.running) == ([1], 1)
+
+
+@pytest.mark.parametrize(("before", "now", "kept"), [("one", "one", True), ("one", "copy", False), ("", "", False)])
+def test_a_node_with_a_new_address_keeps_the_prefix_if_it_has_the_same_directory(before, now, kept):
+    first = Draft(MetadataImage(cluster_id="ab", brokers={1: BrokerImage(1, "old", 1, "")}), ControllerPolicy())
+    ClaimPrefix("url", 1, "", "a", directory=before).execute(first)
+    second = Draft(replace(first.image, brokers={1: BrokerImage(1, "new", 1, "")}), ControllerPolicy())
+    with nullcontext() if kept else pytest.raises(KafkaError, match="other addresses"):
+        ClaimPrefix("url", 1, "a", "b", directory=now).execute(second)
+    with pytest.raises(KafkaError, match="has used it since"):
+        ClaimPrefix("url", 1, "unknown", "c", directory=now).execute(second)
 
 
 def test_a_prefix_stays_with_the_cluster_that_knows_its_token_and_has_kept_an_address():

@@ -69,11 +69,14 @@ class Backups:
             self._busy, self._next_ms = True, now_ms + self._interval_ms
             base.tasks.spawn(self._save(self._rounds))
         age_ms = self._age_ms(self._rounds)
-        if age_ms > 2 * self._interval_ms + GRACE_MS and now_ms > self._since_ms + GRACE_MS:
+        if (stale := self._rounds.stale) and not self._failure:
+            more = f" and {len(stale) - 1} more partitions" if len(stale) > 1 else ""
+            self._behind = f"the backup goes on without {stale[0]}{more}, for which no leader answers; a restore may tear transactions there"
+        elif age_ms > 2 * self._interval_ms + GRACE_MS and now_ms > self._since_ms + GRACE_MS:
             reason = self._rounds.obstacle or self._failure or "the upload is still running"
             self._behind = f"no backup for {age_ms // 1000} s: {reason}"
         elif self._rounds.unusable:
-            self._behind = f"{min(self._rounds.unusable)} is missing or damaged, so no restore works until the next backup"
+            self._behind = f"{min(self._rounds.unusable)} is missing or damaged, so no restore is whole until the next backup"
         else:
             self._behind = ""
         if self._behind:

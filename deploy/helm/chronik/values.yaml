@@ -57,6 +57,7 @@ remote:
   backupInterval: ""  # such as 60s
   restoreFrom: ""  # the URL of a backup with which a new cluster begins; remove it afterwards
   takeOver: false  # with restoreFrom: lock the old cluster out of that URL
+  allowPartial: false  # with restoreFrom, instead of takeOver: go on without missing or damaged objects
 
 rack:
   # Where a pod finds its zone. `pod`: its own label, which Kubernetes sets from 1.35 on. `node`: its machine's, which needs a ClusterRole.

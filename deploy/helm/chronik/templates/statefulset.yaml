@@ -100,6 +100,10 @@ spec:
             {{- with .Values.remote.restoreFrom }}
             - name: RESTORE_FROM
               value: {{ quote . }}
+            {{- if $.Values.remote.allowPartial }}
+            - name: ALLOW_PARTIAL
+              value: "true"
+            {{- end }}
             {{- if $.Values.remote.takeOver }}
             - name: TAKE_OVER
               value: "true"

@@ -1,0 +1,90 @@
+"""What a restore cannot bring back, and how it goes on without it. Blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+
+import msgspec
+from crc32c import crc32c
+
+from broker.backup.archive import BackupError, Damaged, read_part
+from broker.config import RemoteConfig
+from broker.coordinator.groups.state import GroupsState
+from broker.partition.tier_state import Span
+from broker.remote.bucket import BucketError, open_bucket
+from broker.tiering.objects import unpack_index
+from broker.tiering.store import Store
+
+
+def moment(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+@dataclass(slots=True)
+class Losses:
+    """`allowed`: the restore goes on without objects that are missing or damaged. `lines`: one for each fault of a partition or group."""
+
+    allowed: bool = False
+    lines: list[str] = field(default_factory=list)
+
+    def accept(self, name: str, error: Damaged) -> None:
+        """Raises `error` unless losses are allowed."""
+        if not self.allowed:
+            raise error
+        self.lines.append(f"{name}: {error}")
+
+    def offsets(self, name: str, first: int, end: int) -> None:
+        if first < end:
+            self.lines.append(f"{name}: offsets {first} to {end - 1} are lost.")
+
+    def rewind(self, groups: GroupsState, ends: Mapping[tuple[str, int], int]) -> None:
+        """Move the groups that are beyond these ends back to them. Call it before the first `capture`."""
+        for name, entry in groups.entries.items():
+            for topic, number, one in list(entry.all_offsets()):
+                if one.offset > (end := ends.get((topic, number), one.offset)):
+                    entry.put(topic, number, one._replace(offset=end, leader_epoch=-1))
+                    self.lines.append(f"{topic}-{number}: group {name} is moved back from offset {one.offset} to {end}.")
+
+
+def hole(like: Span, first_offset: int, end_offset: int) -> Span:
+    """A block without records, which readers pass as they do after compaction."""
+    return msgspec.structs.replace(
+        like, level=0, first_offset=first_offset, end_offset=end_offset, size_bytes=0, max_timestamp=-1, position=0, length=0, crc=crc32c(b"")
+    )
+
+
+async def whole_spans(
+    store: Store, config: RemoteConfig, spans: Sequence[Span], start: int, name: str, losses: Losses, urls: set[str]
+) -> tuple[Span, ...]:
+    """Read the indexes of the tiered records from `start` on, and return `spans` with holes for the objects that are lost.
+
+    Adds the URLs of their blocks to `urls`. Raises BackupError.
+    """
+    found: list[Span] = []
+    for span in spans:
+        if not span.level or span.end_offset <= start:
+            found.append(span)
+            urls.update([span.url] if span.end_offset > start and span.length else ())
+            continue
+        try:
+            children = tuple(await _children(store, config, span))
+        except Damaged as error:
+            losses.accept(name, error)
+            losses.offsets(name, max(start, span.first_offset), span.end_offset)
+            found.append(hole(span, span.first_offset, span.end_offset))
+            continue
+        whole = await whole_spans(store, config, children, start, name, losses, urls)
+        found += [span] if whole == children else whole
+    return tuple(found)
+
+
+async def _children(store: Store, config: RemoteConfig, span: Span) -> Sequence[Span]:
+    try:
+        return await store.children(span)
+    except BucketError:
+        try:  # a second read tells a lost object from a bucket that is away
+            return unpack_index(read_part(open_bucket(replace(config, url=span.url)), span.name, span.position, span.length, span.crc))
+        except BucketError as error:
+            raise BackupError(str(error)) from error
