@@ -93,10 +93,10 @@ async def test_operators_can_place_replicas_themselves(turned_off: bool) -> None
 
 
 def test_load_counts_recent_writes_also_while_retention_keeps_the_size() -> None:
-    partition: Any = SimpleNamespace(log_start_offset=0, log_end_offset=1_000, group=SimpleNamespace(log=SimpleNamespace(size_bytes=100_000)))
+    partition: Any = SimpleNamespace(local_start_offset=0, log_end_offset=1_000, group=SimpleNamespace(log=SimpleNamespace(size_bytes=100_000)))
     loads = Loads({GROUP: partition})
     loads.run(0)
-    partition.log_start_offset, partition.log_end_offset = 600, 1_600
+    partition.local_start_offset, partition.log_end_offset = 600, 1_600
     loads.run(60_000)
     assert loads.rates(60_000) == {GROUP: 1_000}
     loads.run(120_000)
