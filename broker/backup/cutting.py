@@ -47,7 +47,7 @@ def check_no_commit(before: Mapping[bytes, Standing], after: Mapping[bytes, Stan
 async def cut_cluster(ask: Ask, current_image: Callable[[], MetadataImage], may_lack: Callable[[Set[bytes]], bool] = lambda _: False) -> ClusterCut:
     """Raises BackupError. The image is taken last, so it has every topic that a group, a commit or a record depends on.
 
-    `may_lack` is told which partitions have no leader, and says whether the cut counts without them.
+    `may_lack` receives the partitions without a leader, and returns whether the cut counts without them.
     """
     answers = {step: await ask(step) for step in ORDER}
     resumed, image = await ask("resume"), current_image()

@@ -1,4 +1,4 @@
-"""What a restore cannot bring back, and how it goes on without it. Blocks."""
+"""Records the losses of a partial restore, and works around them. Its functions block."""
 
 from __future__ import annotations
 

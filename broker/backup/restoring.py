@@ -134,7 +134,7 @@ def _earlier_groups(archive: Archive, manifest: Manifest, group: bytes, name: st
 
 
 def take_over(archive: Archive, origin: str, cluster_id: str, token: str, address: str) -> PrefixClaimed:
-    """Make the new cluster the owner of the backup's prefix, so that the old one changes nothing there any more. Raises BucketError."""
+    """Make the new cluster the owner of the backup's prefix, which locks the old one out. Raises BucketError."""
     owner = read_owner(archive.bucket)
     while owner is None or owner.token != token:
         owner = write_owner(archive.bucket, Owner(owner.number + 1 if owner else 1, token, cluster_id, origin, address))
