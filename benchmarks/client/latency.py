@@ -31,19 +31,29 @@ def run(job: Job) -> None:
         else:
             failed += 1
 
+    sent_all = threading.Event()
+
+    def report_deliveries() -> None:
+        while not sent_all.is_set():
+            producer.poll(0.1)
+
+    # The sender must not wait in `poll`. With less than a millisecond it returns at once, so the client would take a whole core from the brokers.
+    reporter = threading.Thread(target=report_deliveries, daemon=True)
+    reporter.start()
     filler = bytes(max(0, size - _SENT.size))
     job.begin()
     start = time.perf_counter()
     for number in range(int(rate * seconds)):
-        due = start + number / rate
-        while (wait := due - time.perf_counter()) > 0:
-            producer.poll(wait)
+        if (wait := start + number / rate - time.perf_counter()) > 0:
+            time.sleep(wait)
         sent = time.perf_counter()
         producer.produce(job.topic, _SENT.pack(sent) + filler, partition=number % job.partitions, on_delivery=partial(delivered, sent))
-        producer.poll(0)
     sending_s = time.perf_counter() - start
-    failed += producer.flush(60)
+    undelivered = producer.flush(60)
     took = time.perf_counter() - start
+    sent_all.set()
+    reporter.join()
+    failed += undelivered
     if follower is not None:
         ends = latencies_ms(follower.finish(int(rate * seconds) - failed))
         ends["saturated"] = is_saturated(follower.taken, seconds, sending_s)
