@@ -5,6 +5,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -157,4 +158,6 @@ func main() {
 		one.Close()
 	}
 	output.Encode(map[string]any{"event": "latencies", "taken": taken})
+	// The benchmark answers the last event, and would meet a closed pipe.
+	bufio.NewReader(os.Stdin).ReadString('\n')
 }
