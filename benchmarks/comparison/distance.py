@@ -11,33 +11,34 @@ from benchmarks.systems.base import StartError
 
 
 class Distance:
-    """One proxy process for all nodes. Its round trip can change while they run."""
+    """One proxy process for all nodes."""
 
     def __init__(self, children: Children, round_trip_ms: float) -> None:
         self._children = children
         self._round_trip_ms = round_trip_ms
+        self._delayed: dict[int, int] = {}
         self._proxy: subprocess.Popen[bytes] | None = None
 
     def open(self, ports: list[int]) -> dict[int, int]:
         """Start the proxy. Returns the delayed port in front of each of `ports`."""
-        delayed = dict(zip(ports, free_ports(len(ports)), strict=True))
-        command = [golang.program("delay"), str(self._round_trip_ms), *(f"{front}:{port}" for port, front in delayed.items())]
-        self._proxy = self._children.start(command, output=subprocess.PIPE, source=subprocess.PIPE)
-        self._wait_until_ready()
-        return delayed
+        self._delayed = dict(zip(ports, free_ports(len(ports)), strict=True))
+        self._start()
+        return self._delayed
 
     def change(self, round_trip_ms: float) -> None:
-        self._round_trip_ms = round_trip_ms
-        if self._proxy and self._proxy.stdin:
-            self._proxy.stdin.write(f"{round_trip_ms}\n".encode())
-            self._proxy.stdin.flush()
-            self._wait_until_ready()
+        """Make the nodes connect again, because Chronik keeps the shortest round trip that a connection has had."""
+        before_ms, self._round_trip_ms = self._round_trip_ms, round_trip_ms
+        if self._proxy and round_trip_ms != before_ms:
+            self.close()
+            self._start()
 
     def close(self) -> None:
         if self._proxy:
             self._children.kill(self._proxy)
             self._proxy = None
 
-    def _wait_until_ready(self) -> None:
-        if self._proxy and self._proxy.stdout and (line := self._proxy.stdout.readline()) != b"ready\n":
+    def _start(self) -> None:
+        command = [golang.program("delay"), str(self._round_trip_ms), *(f"{front}:{port}" for port, front in self._delayed.items())]
+        self._proxy = self._children.start(command, output=subprocess.PIPE, source=subprocess.PIPE)
+        if self._proxy.stdout and (line := self._proxy.stdout.readline()) != b"ready\n":
             raise StartError(f"the delaying proxy failed: {line.decode(errors='replace').strip()}")

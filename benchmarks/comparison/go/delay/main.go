@@ -1,19 +1,18 @@
 // A TCP proxy on loopback that delays both directions, as a distant network does.
 //
-// Arguments: the round trip in ms, then LISTEN:TARGET for each pair of ports. It prints "ready", and then reads a new round trip from each
-// line of standard input. TCP's own acknowledgements are not delayed, so its windows limit nothing.
+// Arguments: the round trip in ms, then LISTEN:TARGET for each pair of ports. It prints "ready", and ends with its standard input.
+// TCP's own acknowledgements are not delayed, so its windows limit nothing.
 package main
 
 import (
-	"bufio"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"os"
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -26,7 +25,7 @@ type chunk struct {
 	due    time.Time
 }
 
-var oneWay atomic.Int64
+var oneWay time.Duration
 var buffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
 
 func setRoundTrip(text string) {
@@ -34,7 +33,7 @@ func setRoundTrip(text string) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	oneWay.Store(int64(ms * float64(time.Millisecond) / 2))
+	oneWay = time.Duration(ms * float64(time.Millisecond) / 2)
 }
 
 // Go's own timers can be a millisecond late, which is the whole delay of a short distance.
@@ -55,7 +54,7 @@ func forward(from, to net.Conn) {
 			if err != nil {
 				return
 			}
-			underWay <- chunk{buffer, size, time.Now().Add(time.Duration(oneWay.Load()))}
+			underWay <- chunk{buffer, size, time.Now().Add(oneWay)}
 		}
 	}()
 	for next := range underWay {
@@ -95,8 +94,5 @@ func main() {
 		go serve(listener, "127.0.0.1:"+target)
 	}
 	fmt.Println("ready")
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		setRoundTrip(lines.Text())
-		fmt.Println("ready")
-	}
+	io.Copy(io.Discard, os.Stdin)
 }
