@@ -87,6 +87,7 @@ class Peer:
         "data_flushed",
         "data_seen",
         "data_sent",
+        "data_sent_ms",
         "fastest_ms",
         "following",
         "heard_ms",
@@ -138,6 +139,7 @@ class Peer:
         self.refused = False
         self.data_sent = 0  # number of the last data message that we sent in this session
         self.data_acked = 0  # highest one that the peer has flushed
+        self.data_sent_ms = NEVER  # The last one was sent at this time.
         self.data_seen = 0  # the same for data messages of the peer: received,
         self.data_flushed = 0  # flushed here,
         self.data_echoed = 0  # and acknowledged to the peer

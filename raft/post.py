@@ -39,7 +39,10 @@ DATA: Final = Lane.DATA
 
 DATA_MESSAGES_IN_FLIGHT: Final = 2
 """Limit of data messages that a peer has not fsynced yet. Later appends wait and are sent together: load makes messages larger, not more numerous."""
-
+TRAVELLING_MAX: Final = 128
+"""A distant peer gets one further message for each ms of its round trip, up to this number. Otherwise a write would wait for two round trips."""
+TRAVELLING_BYTES_MAX: Final = 128 << 10
+"""Limit of such a further message. It bounds what a peer with a hung disk has to hold."""
 
 MESSAGES_MAX: Final = 1000
 """Limit of Raft messages in one transport message, because the receiver handles all of them in one turn."""
@@ -68,6 +71,8 @@ class Post:
         self.max_message_bytes = max_message_bytes
         self.max_waiting_bytes = max_waiting_bytes
         self.append_dropped = append_dropped
+        self._schedule_turn = context.schedule_turn
+        self._woken_after_ms = 0  # A timer starts a turn after this millisecond.
         self._news: dict[GroupId, LeaderNews] = {}  # announcements of the groups that we lead
         # Waiting unary calls, by group, calling replica and type of the response.
         self._asked: dict[tuple[GroupId, int, MessageType], list[Callable[[Message], None]]] = {}
@@ -124,13 +129,28 @@ class Post:
             if (beat or answers[CONTROL]) and ready(peer.node, CONTROL, False):
                 peer.beat_to_answer = 0
                 self._send_answers(peer, CONTROL, beat)  # notices in the outbox must arrive before the response to the heartbeat
-            if requests[DATA] and peer.data_sent - peer.data_acked < DATA_MESSAGES_IN_FLIGHT and ready(peer.node, DATA, True):
+            if requests[DATA] and self._may_send_data(peer) and ready(peer.node, DATA, True):
                 messages, requests[DATA] = requests[DATA], []
                 size, peer.waiting_bytes = peer.waiting_bytes, 0
                 self._send_data(peer, messages, size)
             echo = peer.data_flushed if peer.data_flushed != peer.data_echoed else 0
             if (echo or answers[DATA]) and ready(peer.node, DATA, False) and self._send_answers(peer, DATA, echo):
                 peer.data_echoed = echo or peer.data_echoed
+
+    def _may_send_data(self, peer: Peer) -> bool:
+        """Further messages to a distant peer leave at most once a millisecond, so that they last for the whole round trip."""
+        further = peer.data_sent - peer.data_acked - DATA_MESSAGES_IN_FLIGHT
+        if further < 0:
+            return True
+        if further >= peer.fastest_ms - 1 or further >= TRAVELLING_MAX or peer.waiting_bytes > TRAVELLING_BYTES_MAX:
+            return False
+        now_ms = self.clock.now_ms()
+        if now_ms > peer.data_sent_ms:
+            return True
+        if now_ms != self._woken_after_ms:
+            self._woken_after_ms = now_ms
+            self.clock.call_later(1, self._schedule_turn)
+        return False
 
     def _send_answers(self, peer: Peer, lane: Lane, number: int) -> bool:
         """Send the waiting responses. `number` acknowledges a message of the peer; the last message carries it. Unsent ones stay."""
@@ -190,6 +210,8 @@ class Post:
         number = peer.data_sent + 1
         if self._send_batch(peer, DATA, Batch(answers + appends if answers else appends, number, None, echo)):
             peer.data_sent = number
+            if peer.fastest_ms > 1:
+                peer.data_sent_ms = self.clock.now_ms()
             if answers or echo:
                 peer.carried = True
                 peer.data_echoed = echo or peer.data_echoed
