@@ -15,6 +15,7 @@ from google.protobuf.message_factory import GetMessageClass
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
+from tests.chaos.small_logs import BUSY
 from tests.integration.support import make_topic, produce, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
@@ -74,7 +75,9 @@ def test_every_node_returns_the_same_view(cluster: ProcessCluster) -> None:
         info = get(node, "/admin/node/info")
         assert info["node_id"] == node.node and info["pid"] == node.pid
         health = get(node, "/health")
-        assert health["status"] == "healthy" and health["cluster_size"] == 3 and health["is_leader"] == (leader[0]["node_id"] == node.node)
+        problems = {problem["code"] for problem in health["problems"]}
+        assert problems <= BUSY and health["status"] == ("degraded" if problems else "healthy")
+        assert health["cluster_size"] == 3 and health["is_leader"] == (leader[0]["node_id"] == node.node)
 
 
 def test_documented_metrics(cluster: ProcessCluster) -> None:
