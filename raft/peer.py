@@ -93,6 +93,7 @@ class Peer:
         "heard_ms",
         "incarnation",
         "into",
+        "large_number",
         "lease_extra_ms",
         "news",
         "node",
@@ -139,10 +140,11 @@ class Peer:
         self.refused = False
         self.data_sent = 0  # number of the last data message that we sent in this session
         self.data_acked = 0  # highest one that the peer has flushed
-        self.data_sent_ms = NEVER  # The last one was sent at this time.
         self.data_seen = 0  # the same for data messages of the peer: received,
         self.data_flushed = 0  # flushed here,
         self.data_echoed = 0  # and acknowledged to the peer
+        self.data_sent_ms = NEVER  # Our last data message was sent at this time.
+        self.large_number = 0  # This is the number of our last large data message.
         self.stalled = False  # see `check_stall`
         self._checked_data = 0  # `data_acked` at the last check
         self._storing_ms = 0  # when a check last found progress, or nothing to store
@@ -197,7 +199,7 @@ class Peer:
         self.requests[lane].clear()
         if lane == Lane.DATA:
             self.waiting_bytes = 0
-            self.data_sent = self.data_acked = 0
+            self.data_sent = self.data_acked = self.large_number = 0
         else:
             self.agreed.clear()
             self.beats.clear()

@@ -42,7 +42,7 @@ DATA_MESSAGES_IN_FLIGHT: Final = 2
 TRAVELLING_MAX: Final = 128
 """A distant peer gets one further message for each ms of its round trip, up to this number. Otherwise a write would wait for two round trips."""
 TRAVELLING_BYTES_MAX: Final = 128 << 10
-"""Limit of such a further message. It bounds what a peer with a hung disk has to hold."""
+"""A further message may be larger only if no other large one is unflushed. This bounds what a peer with a hung disk has to hold."""
 
 MESSAGES_MAX: Final = 1000
 """Limit of Raft messages in one transport message, because the receiver handles all of them in one turn."""
@@ -72,7 +72,8 @@ class Post:
         self.max_waiting_bytes = max_waiting_bytes
         self.append_dropped = append_dropped
         self._schedule_turn = context.schedule_turn
-        self._woken_after_ms = 0  # A timer starts a turn after this millisecond.
+        self._slack = context.slack
+        self._timer_set = False
         self._news: dict[GroupId, LeaderNews] = {}  # announcements of the groups that we lead
         # Waiting unary calls, by group, calling replica and type of the response.
         self._asked: dict[tuple[GroupId, int, MessageType], list[Callable[[Message], None]]] = {}
@@ -133,6 +134,8 @@ class Post:
                 messages, requests[DATA] = requests[DATA], []
                 size, peer.waiting_bytes = peer.waiting_bytes, 0
                 self._send_data(peer, messages, size)
+                if size > TRAVELLING_BYTES_MAX:
+                    peer.large_number = peer.data_sent
             echo = peer.data_flushed if peer.data_flushed != peer.data_echoed else 0
             if (echo or answers[DATA]) and ready(peer.node, DATA, False) and self._send_answers(peer, DATA, echo):
                 peer.data_echoed = echo or peer.data_echoed
@@ -142,15 +145,22 @@ class Post:
         further = peer.data_sent - peer.data_acked - DATA_MESSAGES_IN_FLIGHT
         if further < 0:
             return True
-        if further >= peer.fastest_ms - 1 or further >= TRAVELLING_MAX or peer.waiting_bytes > TRAVELLING_BYTES_MAX:
+        if further >= peer.fastest_ms - 1 or further >= TRAVELLING_MAX:
             return False
-        now_ms = self.clock.now_ms()
-        if now_ms > peer.data_sent_ms:
+        if peer.congested or peer.slack.ms or self._slack.ms:  # The round trip may then be a queue, and no distance.
+            return False
+        if peer.waiting_bytes > TRAVELLING_BYTES_MAX and peer.large_number > peer.data_acked:
+            return False
+        if self.clock.now_ms() > peer.data_sent_ms:
             return True
-        if now_ms != self._woken_after_ms:
-            self._woken_after_ms = now_ms
-            self.clock.call_later(1, self._schedule_turn)
+        if not self._timer_set:
+            self._timer_set = True
+            self.clock.call_later(1, self._on_timer)
         return False
+
+    def _on_timer(self) -> None:
+        self._timer_set = False
+        self._schedule_turn()
 
     def _send_answers(self, peer: Peer, lane: Lane, number: int) -> bool:
         """Send the waiting responses. `number` acknowledges a message of the peer; the last message carries it. Unsent ones stay."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from types import SimpleNamespace
 
 import pytest
 
@@ -73,3 +74,34 @@ def test_large_messages_wait_for_an_acknowledgement():
         write(stage, bytes(TRAVELLING_BYTES_MAX + 1))
         stage.advance(1)
     assert len(appends(stage)) == DATA_MESSAGES_IN_FLIGHT
+
+
+def test_a_large_write_does_not_wait_for_small_ones():
+    stage = leader(30)
+    for payload in [b"x"] * 10 + [bytes(TRAVELLING_BYTES_MAX + 1)]:
+        write(stage, payload)
+        stage.advance(1)
+    assert len(appends(stage)) == 11
+
+
+@pytest.mark.parametrize("sign", ["congested", "slack of the peer", "own slack"])
+def test_overload_is_no_distance(sign):
+    stage = leader(150)
+    peer = stage.driver.peers[2]
+    peer.congested = sign == "congested"
+    peer.slack.ms = 500 * (sign == "slack of the peer")
+    stage.driver.context.slack.ms = 500 * (sign == "own slack")
+    for _ in range(10):
+        write(stage)
+        stage.advance(1)
+    assert len(appends(stage)) == DATA_MESSAGES_IN_FLIGHT
+
+
+def test_a_timer_that_fires_early_is_set_again(monkeypatch):
+    stage, timers = leader(30), []
+    monkeypatch.setattr(stage.driver.post, "clock", SimpleNamespace(now_ms=lambda: 10**9, call_later=lambda _, call: timers.append(call)))
+    for _ in range(3):
+        write(stage)
+    timers.pop()()
+    stage.settle()
+    assert len(timers) == 1 and len(appends(stage)) == DATA_MESSAGES_IN_FLIGHT
