@@ -16,7 +16,7 @@ from typing import Any
 from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.appending import Appender
-from broker.partition.producers import ProducerTable
+from broker.partition.producers import ProducerTable, Verdict
 from broker.version import running
 from raft.core import election, follower, leader
 from raft.core.core import RaftCore
@@ -188,7 +188,7 @@ def _duplicates_are_appended() -> list[Patch]:
     original = ProducerTable.check
 
     def check(table: ProducerTable, *args: Any, **kwargs: Any) -> Any:
-        return original(table, *args, **kwargs)[0], None
+        return Verdict(original(table, *args, **kwargs).changes)
 
     return [(ProducerTable, "check", check)]
 
@@ -412,7 +412,9 @@ def hunt(job: tuple[str, int]) -> tuple[str, int, str]:
         for seed in range(seeds):
             try:
                 run_seed(seed, workload, only_fault=ONLY_FAULT_OF.get(name, ""))
-            except Exception as error:  # noqa: BLE001 - any end but success kills the mutant
+            except (TypeError, AttributeError, NameError) as error:
+                return name, -1, f"the mutant no longer fits the code: {error}"
+            except Exception as error:  # noqa: BLE001 - any other end but success kills the mutant
                 return name, seed + 1, f"{type(error).__name__}: {error}".splitlines()[0][:110]
     return name, -1, "survived"
 
