@@ -16,5 +16,6 @@ def test_nothing_is_lost_when_nodes_are_killed(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_nothing_is_lost_when_topics_are_recreated_and_partitions_move(tmp_path: Path) -> None:
     assert moves.run(rounds=4, seed=1, directory=tmp_path, kinds=("remake", "kill while moving", "kill all", "replace disk")) == 0

@@ -91,6 +91,7 @@ def test_without_a_compiler_the_wheel_is_pure_python(wheel: Path, tmp_path: Path
     assert [file.name for file in tmp_path.glob("*.whl")] == [f"chronik-{chronik.__version__}-py3-none-any.whl"]
 
 
+@pytest.mark.long
 def test_a_compiler_that_fails_midway_leaves_no_compiled_module(wheel, tmp_path):
     compiler = tmp_path / "cc"
     compiler.write_text('#!/bin/sh\ncase "$*" in *__native*) exit 1;; esac\nwhile [ "$1" != -o ]; do shift; done\n: > "$2"\n')

@@ -24,6 +24,7 @@ def test_seeds():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("finding", MUTANTS)
+@pytest.mark.long
 def test_broken_rules_are_noticed(finding, monkeypatch):
     monkeypatch.setattr(*MUTANTS[finding])
     with pytest.raises(Exception, match=finding):

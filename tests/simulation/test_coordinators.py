@@ -87,6 +87,7 @@ def test_regressions(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_same_seed_same_trace_in_every_process() -> None:
     program = (
         "from tests.simulation.cluster import run_seed; r = run_seed(8, 'coordinators'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
@@ -112,6 +113,7 @@ QUICK_MUTANTS = (
 @pytest.mark.interpreted("replaces functions of the code under test")
 @pytest.mark.parametrize("name", QUICK_MUTANTS)
 @pytest.mark.slow
+@pytest.mark.long
 def test_mutants_are_killed(name: str) -> None:
     _, seeds, text = hunt((name, 30))
     assert seeds > 0, f"{name}: {text}"

@@ -26,6 +26,7 @@ def test_seeds():
 
 
 @pytest.mark.parametrize("finding", MUTANTS)
+@pytest.mark.long
 def test_broken_rules_are_noticed(finding, monkeypatch):
     monkeypatch.setattr(*MUTANTS[finding])
     with pytest.raises(Exception, match=finding):

@@ -79,6 +79,7 @@ def test_old_damage_in_the_metadata_is_found_at_the_start() -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.slow
+@pytest.mark.long
 def test_same_seed_same_trace_in_every_process() -> None:
     program = "from tests.simulation.cluster import run_seed; r = run_seed(4, 'cluster'); print(r.fingerprint, r.events, sorted(r.counts.items()))"
     found = set()
