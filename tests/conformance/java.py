@@ -286,9 +286,9 @@ def nearest_replica_with_metrics(c: Cluster) -> None:
 
 
 def client_compatibility_test(c: Cluster) -> None:
-    """Run it without ACLs, which are off in this cluster."""
-    flags = ["--describe-acls-supported", "False", "--expect-record-too-large-exception", "False", "--num-cluster-nodes", "3"]
-    for name in ("offsets-for-times", "cluster-id", "create-topics", "describe-configs", "idempotent-producer"):
+    """ACLs are off in this cluster, but the tool counts SECURITY_DISABLED as support."""
+    flags = ["--expect-record-too-large-exception", "False", "--num-cluster-nodes", "3"]
+    for name in ("offsets-for-times", "cluster-id", "create-topics", "describe-acls", "describe-configs", "idempotent-producer"):
         flags += [f"--{name}-supported", "True"]
     c.tool("ClientCompatibilityTest", "--topic", c.topic("compatible", 1), *flags)
 

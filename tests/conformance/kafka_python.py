@@ -23,10 +23,12 @@ CACHE = ROOT / ".venv" / "conformance"
 KAFKA_VERSION = "4.3"
 BROKER_SETTINGS = {
     "CHRONIK_KAFKA__NUM_PARTITIONS": "4",
+    "CHRONIK_KAFKA_SETUP": "true",
+    "CHRONIK_KAFKA__AUTHORIZER_CLASS_NAME": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "CHRONIK_KAFKA__ALLOW_EVERYONE_IF_NO_ACL_FOUND": "true",
     "CHRONIK_KAFKA__GROUP_MIN_SESSION_TIMEOUT_MS": "1000",
 }
 OPEN = {
-    "test_create_describe_delete_acls": "ACLs are not served yet",
     "test_create_partitions": "assigns replicas to a broker 0; our ids begin with 1",
 }
 """Tests that may fail, by name, with the reason."""
