@@ -10,6 +10,8 @@ from wal.troubles import Trouble
 
 REPEATED = Trouble("repeated_errors", "read the errors in the log of that node", after_ms=30_000, expires_ms=90_000)
 """Periodic work that has failed is retried after a minute."""
+IN_HEALTH = {"in_health": True}
+"""This is the `extra` of an error that health shows already. It must not outlast its problem there."""
 
 
 class Reports(Protocol):
@@ -28,6 +30,8 @@ class ErrorWatch(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if (trouble := getattr(record, "trouble", None)) is not None:  # see `Trouble.logged`
             self._troubles.report(*trouble)
+            return
+        if getattr(record, "in_health", False):
             return
         place = "/".join(PurePath(record.pathname).parts[-2:])
         self._troubles.report(REPEATED, f"some work keeps failing: {record.name} logs errors again and again ({place})", f"{place}:{record.lineno}")

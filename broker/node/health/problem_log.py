@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
+from broker.node.health.error_watch import IN_HEALTH
 from broker.node.health.problems import UNHEALTHY, Problem
 
 log = logging.getLogger("chronik_server")
@@ -30,7 +31,8 @@ class ProblemLog:
         for code, problem in found.items():
             if code not in self._logged and (code in AT_ONCE or now_ms - self._since_ms[code] >= LASTING_MS):
                 self._logged.add(code)
-                log.log(logging.ERROR if problem.severity == UNHEALTHY else logging.WARNING, "%s; %s", problem.reason, problem.action)
+                level = logging.ERROR if problem.severity == UNHEALTHY else logging.WARNING
+                log.log(level, "%s; %s", problem.reason, problem.action, extra=IN_HEALTH)
         over, self._logged = self._logged - found.keys(), self._logged & found.keys()
         if over and not found:  # one problem may end because a worse one replaces it
             log.info("healthy again: %s", ", ".join(sorted(over)).replace("_", " "))

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import logging
+from types import SimpleNamespace
+
 import pytest
 
+from broker.node.health.error_watch import ErrorWatch
 from broker.node.health.problem_log import ProblemLog
 from broker.node.health.problems import Problem
 
@@ -44,3 +48,20 @@ def test_a_problem_that_became_worse_is_not_over(caplog: pytest.LogCaptureFixtur
         "quorum not reached: got 1/3, need 2; start nodes 2, 3",
         "healthy again: no leader",
     ]
+
+
+def test_outages_that_are_over_leave_no_repeated_errors():
+    reports = []
+    watch, logger = ErrorWatch(SimpleNamespace(report=lambda *report: reports.append(report))), logging.getLogger("chronik_server")
+    logger.addHandler(watch)
+    try:
+        problems = ProblemLog(1)
+        for start_ms in (0, 40_000):
+            for now_ms in (start_ms, start_ms + 5_000):
+                problems.note(now_ms, [Problem("no_leader", "unhealthy", "quorum not reached", "start nodes", None)])
+            problems.note(start_ms + 6_000, [])
+        assert reports == []
+        logger.error("other work has failed")
+        assert len(reports) == 1
+    finally:
+        logger.removeHandler(watch)
