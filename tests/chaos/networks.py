@@ -124,6 +124,11 @@ def round_trip_ms(node: NodeProcess, other: int) -> int:
     return next(int(one.get("round_trip_ms", 0)) for one in json.loads(node.get("/admin/cluster/members")[1]) if one["node_id"] == other)
 
 
+def is_calm(cluster: ProcessCluster) -> bool:
+    """A slow network extends the timeouts, as overload does. The limits of a cut apply when they are ordinary again."""
+    return all(re.search(r"^chronik_raft_timeout_slack_ms 0(\.0)?$", node.get("/metrics")[1], re.MULTILINE) for node in cluster.nodes.values())
+
+
 def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: Random) -> tuple[str, float, float]:
     """Cut and heal the network. Returns what happened, and the times of `seconds_served`; 0 if the leader had a majority."""
     partition = random.randrange(PARTITIONS)
@@ -185,6 +190,8 @@ def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...], timed: 
             thread.start()
         wait_until("the first records", lambda: all(group.arrived_at.values()))
         for number in range(rounds):
+            if timed:
+                wait_until("ordinary timeouts", lambda: is_calm(cluster), 120)
             start = time.monotonic()
             summary, served, replaced = one_round(cluster, cuts, kinds[number % len(kinds)], random)
             healed = time.monotonic()
