@@ -1,4 +1,4 @@
-"""What operators see of the tiers of the partitions that this node leads."""
+"""Reports the local and remote tiers of the partitions that this node leads."""
 
 from __future__ import annotations
 
