@@ -75,7 +75,7 @@ def test_every_node_returns_the_same_view(cluster: ProcessCluster) -> None:
         info = get(node, "/admin/node/info")
         assert info["node_id"] == node.node and info["pid"] == node.pid
         health = get(node, "/health")
-        problems = {problem["code"] for problem in health["problems"]}
+        problems = {problem["code"] for problem in health.get("problems", ())}
         assert problems <= BUSY and health["status"] == ("degraded" if problems else "healthy")
         assert health["cluster_size"] == 3 and health["is_leader"] == (leader[0]["node_id"] == node.node)
 
