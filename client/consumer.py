@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import selectors
+import time
 from collections.abc import Iterator, Mapping
 
 from broker.errors import ErrorCode
@@ -16,7 +17,6 @@ from client.errors import RefusedError, check
 from client.offsets import EARLIEST, LATEST, Place, leaders, list_offsets
 
 READ_COMMITTED = 1
-EMPTY_MAX = 10
 
 Found = tuple[int, Record]
 """A partition and one of its records."""
@@ -97,6 +97,7 @@ class Reader:
 
     def __init__(self, client: Client, topic: str, partitions: list[int]) -> None:
         self._topic = topic
+        self._patience_s = client.seconds
         self._fetcher = Fetcher(client)
         places = [(topic, number) for number in partitions]
         self.first = {number: offset for (_, number), offset in list_offsets(client, dict.fromkeys(places, EARLIEST)).items()}
@@ -104,9 +105,12 @@ class Reader:
         """Ends of the partitions when the reader was made, without open transactions."""
 
     def read(self, offsets: Mapping[int, int], follow: bool) -> Iterator[list[Found]]:
-        """Yield records in the order in which the brokers return them. Ends at `ends`; with `follow`, never."""
+        """Yield records in the order in which the brokers return them. Ends at `ends`; with `follow`, never.
+
+        A broker answers without records while it waits for a slow disk or bucket. Without `follow`, that may last for the client's timeout.
+        """
         offsets = {number: max(offset, self.first[number]) for number, offset in offsets.items()}
-        empty = 0
+        progress_s = time.monotonic()
         while True:
             left = offsets if follow else {number: offset for number, offset in offsets.items() if offset < self.ends[number]}
             if not left:
@@ -114,6 +118,7 @@ class Reader:
             before = sum(left.values())
             fetched = self._fetcher.fetch({(self._topic, number): offset for number, offset in left.items()})
             if not fetched and self._fetcher.throttled:
+                progress_s = time.monotonic()
                 continue
             for place, found in fetched:
                 number = place[1]
@@ -124,10 +129,12 @@ class Reader:
                 wanted = [(number, record) for record in records if follow or record.offset < self.ends[number]]
                 if wanted:
                     yield wanted
-            empty = empty + 1 if sum(offsets[number] for number in left) == before else 0
-            if empty >= EMPTY_MAX and not follow:
+            if sum(offsets[number] for number in left) != before:
+                progress_s = time.monotonic()
+            elif not follow and time.monotonic() > progress_s + self._patience_s:
                 places = ", ".join(f"{self._topic}-{number} from offset {offset}" for number, offset in left.items())
-                raise RefusedError(f"no broker returns the records of {places}", ErrorCode.REQUEST_TIMED_OUT)
+                text = f"no broker has returned the records of {places} for {self._patience_s:g} s; check the cluster's health, or raise the timeout"
+                raise RefusedError(text, ErrorCode.REQUEST_TIMED_OUT)
 
     def last(self, count: int) -> list[Found]:
         """The newest `count` records of all partitions together. Each partition keeps its order; time decides between partitions."""
