@@ -7,13 +7,13 @@ import logging
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 from aiokafka import ConsumerRebalanceListener, ConsumerRecord
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from aiokafka.errors import KafkaError
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from gateway.loop import TunnelHost
 from gateway.rest.bodies import Int32
@@ -39,6 +39,7 @@ class Settings(Struct, rename=lambda name: name.replace("_", "."), forbid_unknow
     enable_auto_commit: bool | None = None
     isolation_level: Literal["read_committed", "read_uncommitted"] = "read_uncommitted"
     fetch_min_bytes: int | None = None
+    max_poll_records: Annotated[int, Meta(ge=1)] | None = None
     consumer_request_timeout_ms: Int32 | None = None
 
 
@@ -55,6 +56,7 @@ class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
         if self.format not in ("binary", "json", "avro", "jsonschema", "protobuf"):
             raise RestError(Code.CONSUMER_SETTINGS, "The format must be binary, json, avro, jsonschema or protobuf")
         self.timeout_ms = settings.consumer_request_timeout_ms or 1_000
+        self._records_max = min(settings.max_poll_records or POLL_RECORDS_MAX, POLL_RECORDS_MAX)
         self.lock = asyncio.Lock()
         self.expiry: asyncio.TimerHandle | None = None
         self.programs = Programs()
@@ -93,7 +95,7 @@ class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
             raise RestError(Code.ILLEGAL_STATE, "The consumer has no subscription and no assignment; post one first")
         while True:
             joining = time.monotonic() < self._joining_until_s
-            found = await self.consumer.getmany(timeout_ms=100 if joining else timeout_ms, max_records=POLL_RECORDS_MAX)
+            found = await self.consumer.getmany(timeout_ms=100 if joining else timeout_ms, max_records=self._records_max)
             if found or not joining:
                 return [record for records in found.values() for record in records]
 

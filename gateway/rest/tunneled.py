@@ -51,8 +51,8 @@ class TunneledConsumer(AIOKafkaConsumer):  # type: ignore[misc]
     async def getmany(self, timeout_ms: int, max_records: int) -> dict[TopicPartition, list[ConsumerRecord]]:
         """A poll that fails moves no position. aiokafka would drop what it has taken before a record that it cannot unpack."""
         first = await super().getmany(timeout_ms=timeout_ms, max_records=1)
-        if not first:
-            return {}
+        if not first or max_records == 1:
+            return dict(first)
         ((place, records),) = first.items()
         consumed = self._subscription.subscription.assignment.all_consumed_offsets()
         try:

@@ -83,6 +83,18 @@ def test_each_format_returns_in_the_first_poll(http, form, value, schema):
     assert [one["value"] for one in http.get(subscribe(http, form, form) + "/records?timeout=30000").json()] == [value, None]
 
 
+@pytest.mark.parametrize("most", [1, "2"])
+def test_a_poll_returns_at_most_max_poll_records(http, most):
+    topic = f"few-{most}"
+    produce(http, topic, "json", *range(4))
+    assert "max.poll.records" in http.post(f"/consumers/{topic}", json={"max.poll.records": 0}).json()["message"]
+    uri = http.post(f"/consumers/{topic}", json={"format": "json", "auto.offset.reset": "earliest", "max.poll.records": most}).json()["base_uri"]
+    http.post(f"{uri}/subscription", json={"topics": [topic]})
+    polls = [[one["value"] for one in http.get(f"{uri}/records?timeout=30000").json()] for _ in range(4 // int(most))]
+    assert polls == ([[0], [1], [2], [3]] if most == 1 else [[0, 1], [2, 3]])
+    http.delete(uri)
+
+
 def test_a_consumer_skips_nothing(node, http):
     http.post("/topics/exact", headers=typed("json"), content='{"records": [{"value": 1.123456789012345678}, {"value": 2}]}')
     node.produce("exact", "no JSON", "4")
