@@ -50,7 +50,7 @@ def admin(cluster: ProcessCluster) -> AdminClient:
     return AdminClient({"bootstrap.servers": cluster.bootstrap, **QUIET})
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def kafka_admin(cluster: ProcessCluster) -> Iterator[Any]:
     client = KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(","))
     yield client
@@ -210,13 +210,15 @@ def test_command_line_of_kafka_python(cluster: ProcessCluster) -> None:
     assert "retention.ms" in run("configs", "describe", "-r", "topic", "-n", "from-cli")
 
 
-def moves(cluster: ProcessCluster) -> Any:
-    """The running reassignments, requested by a new client. An old client keeps using the controller that it knows, even after it was killed."""
-    client = KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(","))
-    try:
-        return client.list_partition_reassignments()
-    finally:
-        client.close()
+def admin_after_kill(cluster: ProcessCluster) -> Any:
+    """A new client, once a running node is the controller. kafka-python keeps using the controller that it knows, even after it was killed."""
+    running = [node for node in cluster.nodes.values() if node.running]
+
+    def controllers() -> set[int | None]:
+        return {(json.loads(node.get("/admin/cluster")[1])["leader"] or {}).get("node_id") for node in running}
+
+    wait_until("a running controller", lambda: any(controllers() == {node.node} for node in running))
+    return contextlib.closing(KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(",")))
 
 
 def test_a_partition_moves_to_other_nodes_under_load(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:
@@ -253,7 +255,8 @@ def test_a_move_continues_when_nodes_are_killed(cluster: ProcessCluster, admin: 
         wait_until("the first step", lambda: "reassignment: add broker 4 as a learner" in cluster.nodes[1].log.read_text())
         cluster.nodes[1].kill()  # the leader, whose replica will be removed
         load.wait_for_more(300)
-        wait_until("the end of the move", lambda: not moves(cluster))
+        with admin_after_kill(cluster) as client:
+            wait_until("the end of the move", lambda: not client.list_partition_reassignments())
         cluster.nodes[1].start()
         cluster.wait_ready()
         load.wait_for_more(300)
@@ -270,9 +273,10 @@ def test_a_broker_that_was_away_deletes_its_old_replica_when_it_comes_back(clust
     write(cluster, topic, [b"%d" % number for number in range(200)])
     node = cluster.nodes[3]
     node.kill()
-    kafka_admin.alter_partition_reassignments({Place(topic, 0): [1, 2, 4]})
-    wait_until("the end of the move", lambda: not kafka_admin.list_partition_reassignments())
-    answer = kafka_admin.alter_partition_reassignments({Place(topic, 0): [1, 2, 3]})[Place(topic, 0)]
+    with admin_after_kill(cluster) as client:
+        client.alter_partition_reassignments({Place(topic, 0): [1, 2, 4]})
+        wait_until("the end of the move", lambda: not client.list_partition_reassignments())
+        answer = client.alter_partition_reassignments({Place(topic, 0): [1, 2, 3]})[Place(topic, 0)]
     assert answer is ReassignmentInProgressError  # the files of its former replica still exist
     node.start()
     cluster.wait_ready()
