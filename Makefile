@@ -95,9 +95,9 @@ check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
-	$(BIN)/python -m broker.protocol.generator --check
-	$(BIN)/python -m broker.node.apis_page --check
-	$(BIN)/python -m raft.transport.generate --check
+	$(BIN)/python -m tools.codec --check
+	$(BIN)/python -m tools.apis_page --check
+	$(BIN)/python -m tools.grpc_code --check
 
 # Format the code.
 format: $(STAMP)
@@ -114,9 +114,9 @@ conformance: $(STAMP)
 
 # Write the codec, gRPC's code and the reference pages again.
 generate: $(STAMP)
-	$(BIN)/python -m broker.protocol.generator
-	$(BIN)/python -m broker.node.apis_page
-	$(BIN)/python -m raft.transport.generate
+	$(BIN)/python -m tools.codec
+	$(BIN)/python -m tools.apis_page
+	$(BIN)/python -m tools.grpc_code
 	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
 
 # Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.

@@ -23,7 +23,7 @@ from admin_api.view import ClusterView, Logins
 from broker.config import AdminConfig
 from broker.io import audit
 from broker.node.parts.refused import Refused
-from raft.address import canonical_host
+from chronik._base.address import canonical_host
 
 TOKEN_PROTOCOL = "chronik.token."
 """Begins a WebSocket subprotocol with the token in base64url, without padding."""

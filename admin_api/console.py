@@ -18,7 +18,7 @@ from admin_api.gateway import Gateway
 from admin_api.proxy import Proxy
 from admin_api.rules import OPEN, READ, needs
 from broker.node.parts.refused import Refused
-from raft.address import canonical_host
+from chronik._base.address import canonical_host
 
 _STATUS = {"invalid_request": 400, "unauthorized": 401, "forbidden": 403}
 

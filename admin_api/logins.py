@@ -9,7 +9,7 @@ from fastapi import APIRouter, Body, Response
 from admin_api.answers import answer
 from admin_api.rules import SUPERVISOR, needs
 from admin_api.view import ClusterView
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 
 Text = Annotated[str, Body()]
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 from fastapi import routing
 from starlette.routing import BaseRoute, compile_path
 
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 
 READING = ("GET", "HEAD", "OPTIONS")
 _T = TypeVar("_T")

@@ -9,7 +9,7 @@ from admin_api.answers import answer, lines
 from admin_api.changes import ERRORS, described
 from admin_api.rules import CHANGE, PRIVATE, needs
 from admin_api.view import ClusterOperations
-from broker.security.credentials import Credential
+from chronik._kafka.security.credentials import Credential
 
 
 def user_routes(operations: ClusterOperations) -> APIRouter:

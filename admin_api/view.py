@@ -15,9 +15,9 @@ from broker.metrics import Family
 from broker.mirror.promotion import PromotionRequest
 from broker.mirror.reverting import RevertRequest
 from broker.partition.schemas import SchemaChecks
-from broker.security.acls import Operation
 from broker.security.caller import Caller
-from broker.security.credentials import Credential
+from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.credentials import Credential
 
 Json = Mapping[str, Any]
 

@@ -11,7 +11,8 @@ from statistics import median
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.acls import CreateAcls
 from broker.metadata.operations.draft import ControllerPolicy, Draft
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource, Rights, Rules
+from broker.security.acls import Rights, Rules
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
 USERS = 1_000
 

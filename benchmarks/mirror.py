@@ -26,11 +26,11 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, wait_until
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import COLLECTOR, HEAP, Kafka
+from chronik._kafka.client import topics
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.offsets import LATEST, list_offsets
 from cli.ctl.admin import Admin
-from client import topics
-from client.client import Client, parse_servers
-from client.errors import RefusedError
-from client.offsets import LATEST, list_offsets
 
 TOPIC, PARTITIONS = "records", 6
 BUDGET_BYTES = 512 << 20

@@ -21,9 +21,9 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
-from broker.security.quotas import CLIENT_ID, FETCH, PRODUCE
-from client import quotas
-from client.client import Client, parse_servers
+from chronik._kafka.client import quotas
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.security.quotas import CLIENT_ID, FETCH, PRODUCE
 
 QUOTA_BYTES = 500_000
 RECORD = bytes(10_000)

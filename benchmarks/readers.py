@@ -25,9 +25,9 @@ from benchmarks.context import kcat
 from benchmarks.processes import Children
 from benchmarks.systems.base import START_TIMEOUT_SECONDS, StartError
 from benchmarks.systems.chronik import Chronik
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from client.connection import Connection
-from client.login import Access
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.login import Access
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 
 HOST, TOPIC, PARTITIONS = "127.0.0.1", "records", 2
 RECORD_BYTES, FETCH_BYTES = 1000, 50 << 20

@@ -28,14 +28,14 @@ from benchmarks.quotas import ONE_NODE
 from benchmarks.systems.base import System
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
-from broker.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
-from broker.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse
-from broker.protocol.message import Message
-from client import groups, topics
-from client.client import Client, parse_servers
-from client.connection import Connection
-from client.errors import check
-from client.offsets import LATEST, list_offsets
+from chronik._kafka.client import groups, topics
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.errors import check
+from chronik._kafka.client.offsets import LATEST, list_offsets
+from chronik._kafka.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse
+from chronik._kafka.protocol.message import Message
 
 TOPICS = [f"topic-{number}" for number in range(10)]
 TIMEOUT_SECONDS = 120

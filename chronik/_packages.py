@@ -14,7 +14,7 @@ from importlib.machinery import EXTENSION_SUFFIXES, SOURCE_SUFFIXES, FileFinder,
 from pathlib import Path
 
 VARIABLE = "CHRONIK_COMPILED"
-PACKAGES = ("wal", "raft", "broker", "admin_api", "supervisor", "client", "gateway", "cli")
+PACKAGES = ("wal", "raft", "broker", "admin_api", "supervisor", "gateway", "cli")
 PLACE = "_program"
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parent

@@ -84,8 +84,8 @@ def _warn(settings: Settings) -> None:
 
 
 def _path(typed: Path, flag: str) -> Path:
+    from chronik._kafka.client.values.path import read_path
     from cli.config import ConfigError
-    from client.values.path import read_path
 
     try:
         return read_path(str(typed))

@@ -16,11 +16,11 @@ from broker.metadata.image import BrokerImage, MetadataImage
 from broker.metadata.joining.identity import IDENTITY_FILE, IdentityStore
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.records import decode_records
+from chronik._base.errors import DamageError, InvariantError, WalError
 from cli.worker_directories import directory
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import META_TOPIC
-from wal.errors import DamageError, InvariantError, WalError
 from wal.filesystem import RealFileSystem
 from wal.snapshot import load_snapshot, snapshot_index
 from wal.tools.contents import Place, Span, read_contents

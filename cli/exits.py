@@ -15,9 +15,9 @@ from enum import IntEnum
 from pathlib import Path
 
 import chronik
-from broker.errors import TlsError
-from raft.address import AddressError
-from wal.errors import UNREADABLE, DamageError, DataDirectoryError, DiskFullError, FlushError, InvariantError
+from chronik._base.address import AddressError
+from chronik._base.errors import UNREADABLE, DamageError, DataDirectoryError, DiskFullError, FlushError, InvariantError
+from chronik._kafka.errors import TlsError
 
 
 class Exit(IntEnum):

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from chronik._base.errors import DataDirectoryError, WalError
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import Exit, StartError, explain
 from cli.file_modes import writing_as_the_node
-from wal.errors import DataDirectoryError, WalError
 
 if TYPE_CHECKING:
     from broker.replicas.forced_recovery import Survey
@@ -27,8 +27,8 @@ class Members(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool) -> int:
     """Run the command and return the exit code. The node of this data directory must be stopped, because its lock is taken."""
     from broker.metadata.joining.identity import IdentityStore, as_recovered
-    from broker.records.reader import newest_timestamp
     from broker.replicas.forced_recovery import recover_alone, survey
+    from chronik._kafka.records.reader import newest_timestamp
     from wal.filesystem import RealFileSystem
     from wal.logs.store import WalStore
     from wal.settings import WalSettings

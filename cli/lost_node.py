@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from chronik._base.errors import DataDirectoryError, WalError
 from cli.config import Settings, node_config
 from cli.exits import Exit, StartError, explain
 from cli.file_modes import writing_as_the_node
-from wal.errors import DataDirectoryError, WalError
 
 
 def run(settings: Settings, lost: int) -> int:
     """Run the command and return the exit code. The node of this data directory must be stopped, because its lock is taken."""
     from broker.metadata.joining.identity import IdentityStore
-    from broker.records.reader import newest_timestamp
     from broker.replicas.lost_node import remove_lost_node
+    from chronik._kafka.records.reader import newest_timestamp
     from wal.filesystem import RealFileSystem
     from wal.logs.store import WalStore
     from wal.settings import WalSettings

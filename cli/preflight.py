@@ -7,10 +7,10 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.config import NodeConfig
-from broker.errors import TlsError
 from broker.network.tls import Certificates
 from broker.remote.bucket import BucketError, open_bucket
 from broker.remote.owner import check_rights
+from chronik._kafka.errors import TlsError
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import StartError, check_port
 from cli.start import check_directory, check_not_kafkas, has_workers

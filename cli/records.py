@@ -12,12 +12,12 @@ from broker.partition.copy_state import CopyState
 from broker.partition.shares import ShareCommand
 from broker.partition.state import LogStart, decode_command
 from broker.partition.tier_state import TierState
-from broker.records.reader import RecordError, read_batches
 from broker.settings import BROKER_SETTINGS, unknown_setting
+from chronik._base.errors import WalError
+from chronik._kafka.records.reader import RecordError, read_batches
 from raft.core.membership import MembershipFormatError, decode
 from raft.core.replica_id import node_of
 from wal.entry import META_TOPIC_ID, Buffer
-from wal.errors import WalError
 from wal.tools.contents import FrameInfo
 
 Row = dict[str, Any]

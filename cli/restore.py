@@ -18,14 +18,14 @@ from broker.backup.restoring import restore, take_over
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
 from broker.metadata.records import PrefixClaimed
-from broker.records.reader import newest_timestamp
 from broker.remote.bucket import BucketError, open_bucket
+from chronik._base.errors import WalError
+from chronik._kafka.records.reader import newest_timestamp
 from cli import file_modes
 from cli.config.kafka_directories import has_data, mark
 from cli.exits import Exit, StartError
 from cli.restore_seeds import wait_for_empty_seeds
 from cli.start import check_not_kafkas, prepare_directory
-from wal.errors import WalError
 from wal.filesystem import RealFileSystem
 from wal.logs.directory import mark_for_ranges
 from wal.logs.store import WalStore

@@ -21,6 +21,7 @@ from admin_api.local import socket_path, sockets_in
 from admin_api.local_token import LocalToken
 from broker.config import MIB, WORKER_STRIDE, WORKERS_MAX, ListenerConfig, NodeConfig, Seed
 from broker.io.machine import BUDGET_SHARE, cores
+from chronik._base.address import join_address
 from cli.config import ConfigError
 from cli.config.handover import to_variables
 from cli.config.keys import KEYS
@@ -28,7 +29,6 @@ from cli.config.resolve import as_worker, split_address
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
 from cli.worker_directories import check_volume, directory, run_directory, with_data
-from raft.address import join_address
 from supervisor.cluster import ChangeError
 from supervisor.memory import total_memory
 from supervisor.process import WorkerPlan, running_pid

@@ -9,7 +9,6 @@ COPY raft raft
 COPY broker broker
 COPY admin_api admin_api
 COPY supervisor supervisor
-COPY client client
 COPY gateway gateway
 COPY cli cli
 # The C compiler is for the performance-critical modules. It does not get into the final image.

@@ -11,10 +11,11 @@ from typing import Any
 import msgspec
 
 from broker.node.parts.refused import Refused
-from broker.security.acls import CLUSTER_NAME, OPERATIONS, Operation, Resource
+from broker.security.acls import CLUSTER_NAME, OPERATIONS
 from broker.security.caller import Caller
-from client.client import Client
-from client.connection import Connection
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.security.acls import Operation, Resource
 from wal.troubles import Trouble
 
 __all__ = ["ITSELF", "Caller", "Node", "Refused"]

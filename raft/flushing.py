@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from chronik._base.errors import TemporaryError
 from raft.context import Context
 from raft.core.message import Message, MessageType
 from raft.group import RaftGroup
@@ -16,7 +17,6 @@ from raft.peer import NEVER, Peer
 from raft.post import Post
 from wal.api import Flush, Job, WalStore
 from wal.entry import GroupId
-from wal.errors import TemporaryError
 
 log = logging.getLogger("chronik_raft")
 

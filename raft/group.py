@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Protocol
 
+from chronik._base.errors import DamageError, check
 from raft.api import ReplicaStatus, StateMachine
 from raft.context import Context
 from raft.core.core import RaftCore, Role
@@ -20,7 +21,6 @@ from raft.throttling import RateLimit
 from raft.timers import TimerKind
 from wal.api import GroupLog, ReadJob
 from wal.entry import Entry, GroupId
-from wal.errors import DamageError, check
 
 log = logging.getLogger("chronik_raft")
 

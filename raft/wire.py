@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
+from chronik._base.errors import check
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import NO_NODE
 from wal.entry import RANGE, RANGE_BYTES, Buffer, Entry, EntryKind, GroupId
-from wal.errors import check
 
 MAX_MESSAGES = 65_536
 """Limit of messages, entries and announcements in one batch. It limits the memory that decoding allocates."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from broker.node.parts.refused import Refused
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 from supervisor.supervisor import Supervisor
 
 WAITING_MAX = 16

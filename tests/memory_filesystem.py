@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Literal
 
+from chronik._base.errors import DataDirectoryError
 from wal.entry import Buffer
-from wal.errors import DataDirectoryError
 from wal.filesystem import parent
 from wal.settings import BLOCK_BYTES
 

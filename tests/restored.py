@@ -13,11 +13,11 @@ from broker.metadata.image import MetadataImage
 from broker.partition.copy_state import CopyState
 from broker.partition.observer import split_state
 from broker.partition.state import decode_state
-from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
-from broker.records.control import markers_of
-from broker.records.reader import read_batch
 from broker.replicas.forced_recovery import read_image
 from broker.tiering.objects import check_bytes, unpack_index
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
+from chronik._kafka.records.control import markers_of
+from chronik._kafka.records.reader import read_batch
 from raft.core.membership import decode
 from raft.core.replica_id import ZERO
 from tests.memory_filesystem import MemoryFileSystem

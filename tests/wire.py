@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.protocol._generated import describe_producers, fetch, list_offsets, metadata
+from chronik._kafka.protocol._generated import describe_producers, fetch, list_offsets, metadata
 from cli.testing.kafka_client import KafkaClient
 
 EARLIEST = -2

@@ -11,9 +11,9 @@ import fcntl
 import os
 from typing import Protocol
 
+from chronik._base.errors import DataDirectoryError, DiskFullError
 from wal import system
 from wal.entry import Buffer
-from wal.errors import DataDirectoryError, DiskFullError
 from wal.settings import BLOCK_BYTES
 
 _DURABLE_WRITES = hasattr(os, "pwritev") and hasattr(os, "RWF_DSYNC")

@@ -13,9 +13,9 @@ from typing import Final
 
 from crc32c import crc32c
 
+from chronik._base.errors import check
 from wal.api import StartState
 from wal.entry import Buffer, Entry, GroupId
-from wal.errors import check
 from wal.settings import BLOCK_BYTES
 
 FRAME_VERSION: Final = 1

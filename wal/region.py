@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from crc32c import crc32c
 
+from chronik._base.errors import check
 from wal.buffers import aligned_buffer
 from wal.entry import Buffer, Entry
-from wal.errors import check
 from wal.filesystem import File
 from wal.frame import COPY_FLAG, FRAME_VERSION, HEAD, HEADER_BYTES, TAIL, Control, FrameKind, Item, pack_header
 from wal.settings import BLOCK_BYTES

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from wal.errors import check
+from chronik._base.errors import check
 
 BLOCK_BYTES = 4096
 """Unit of alignment on disk: what O_DIRECT needs on every common device."""

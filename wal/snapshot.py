@@ -12,8 +12,8 @@ from dataclasses import dataclass
 import zstandard
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError, DiskFullError, is_disk_full
 from wal.entry import Buffer
-from wal.errors import DamageError, DiskFullError, is_disk_full
 from wal.filesystem import File, FileSystem
 
 SNAPSHOT_MAGIC = b"CHRNSNAP"

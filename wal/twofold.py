@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from wal.errors import UNREADABLE
+from chronik._base.errors import UNREADABLE
 from wal.filesystem import FileSystem, read_file, write_durably
 
 T = TypeVar("T")

@@ -7,11 +7,16 @@ from pathlib import Path
 
 from benchmarks.aged.case import Row
 from benchmarks.aged.history import AT_ONCE, LIVE, TOPIC, compact, compare, expect_success, produce, record
-from broker.protocol._generated.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.protocol._generated.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+)
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
 from chronik.testing import Cluster
-from client.connection import Connection
 
 _MARKERS = 50
 """In one request. The broker handles larger ones in parts, which is slower."""

@@ -22,9 +22,9 @@ from benchmarks.measure import usage
 from benchmarks.processes import Children
 from benchmarks.systems.base import RECONNECTING, StartError, wait_until
 from benchmarks.systems.chronik import Chronik
-from broker.protocol._generated import alter_partition_reassignments as moves
-from broker.records.builder import build_batch
-from broker.records.reader import Record, newest_timestamp
+from chronik._kafka.protocol._generated import alter_partition_reassignments as moves
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, newest_timestamp
 from wal.entry import Entry, EntryKind, range_entry
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore

@@ -14,18 +14,18 @@ from typing import Any
 import psutil
 
 from benchmarks.aged.case import Row
-from broker.protocol._generated.alter_partition_reassignments import (
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.protocol._generated.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartition,
     ReassignableTopic,
 )
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from chronik.testing import Cluster
-from client.connection import Connection
 
 FULL_AGE = 1_000_000
 LIVE = 20_000

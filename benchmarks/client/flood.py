@@ -12,10 +12,10 @@ from itertools import cycle
 
 from benchmarks.client.job import Job
 from benchmarks.client.wire import end_offsets, frame_of, leaders
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 
 RECORD_BYTES, BATCH_RECORDS = 1024, 16
 """The default batch size of Kafka's producer."""

@@ -14,10 +14,10 @@ from typing import TypeVar
 
 from confluent_kafka.admin import AdminClient
 
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
-from broker.protocol.message import Message
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
+from chronik._kafka.protocol.message import Message
 
 Response = TypeVar("Response", bound=Message)
 CLIENT_ID = b"benchmark"

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 
 from broker.backup.archive import Archive, Piece
 from broker.remote.threads import start_thread
-from wal.errors import check
+from chronik._base.errors import check
 
 AHEAD_PIECES = 16
 

@@ -31,11 +31,11 @@ from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.observer import join_state
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
-from broker.records.control import Marker, marker_batch
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from broker.settings.live import static_settings
 from broker.tiering.store import CACHE_BYTES, Store
+from chronik._kafka.records.control import Marker, marker_batch
 from raft.api import Clock, Group
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of

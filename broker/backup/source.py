@@ -16,9 +16,9 @@ from broker.coordinator.transactions.service import TransactionService
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
 from broker.tiering.store import Store
+from chronik._base.errors import WalError
 from raft.api import Clock
 from wal.entry import GroupId
-from wal.errors import WalError
 
 Step = Literal["pause", "groups", "records", "schemas", "resume", "save", "end"]
 Standing = tuple[int, int, tuple[int, ...]]

@@ -11,16 +11,16 @@ from collections.abc import Callable
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.coordinator.transactions.machine import Answer
-from broker.errors import ErrorCode
 from broker.network.request import Handler, Request
-from broker.protocol._generated.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
-from broker.protocol.message import Message
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.permissions import Need, Rule
 from broker.serving.routes import replying, returning
 from broker.serving.services import Services
 from broker.serving.transactions import fenced_code
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.security.acls import Operation, Resource
 
 
 async def _create_topic_and_handle(services: Services, request: Request, body: AddOffsetsToTxnRequest) -> Message:

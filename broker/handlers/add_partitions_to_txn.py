@@ -11,10 +11,15 @@ from functools import partial
 from typing import Any
 
 from broker.coordinator.transactions.state import TopicPartition
-from broker.errors import ErrorCode
 from broker.io.steps import Steps
 from broker.network.request import REQUEST_BYTES_MAX, Request
-from broker.protocol._generated.add_partitions_to_txn import (
+from broker.serving.api import Api, Split
+from broker.serving.permissions import Access, Each, Limited, Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from broker.serving.transactions import fenced_code, partition_errors
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -23,12 +28,7 @@ from broker.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 )
-from broker.security.acls import Operation, Resource
-from broker.serving.api import Api, Split
-from broker.serving.permissions import Access, Each, Limited, Need, Rule
-from broker.serving.routes import Reply, replying
-from broker.serving.services import Services
-from broker.serving.transactions import fenced_code, partition_errors
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_BATCHED = 4
 FIRST_VERSION_ABORTABLE = 5

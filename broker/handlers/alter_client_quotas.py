@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from broker.metadata.operations.quotas import QuotaChange
 from broker.network.request import Request
-from broker.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasResponse
-from broker.protocol._generated.alter_client_quotas import AlterClientQuotasResponseEntryData as Result
-from broker.security.acls import Operation
-from broker.security.quotas import entity_of
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasResponse
+from chronik._kafka.protocol._generated.alter_client_quotas import AlterClientQuotasResponseEntryData as Result
+from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.quotas import entity_of
 
 TIMEOUT_MS = 30_000
 

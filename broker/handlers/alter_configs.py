@@ -9,13 +9,13 @@ from typing import Any
 
 from broker.metadata.operations.operations import ConfigOp
 from broker.network.request import Request
-from broker.protocol._generated.alter_configs import AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse
-from broker.security.acls import Operation
 from broker.serving.altering import Alteration, Outcome, alter
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_settings
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.alter_configs import AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse
+from chronik._kafka.security.acls import Operation
 
 
 async def handle(services: Services, request: Request, body: AlterConfigsRequest) -> AlterConfigsResponse:

@@ -6,19 +6,19 @@ partition replaces one replica at a time: a learner catches up and becomes a vot
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.alter_partition_reassignments import (
+from broker.serving.api import PARTITIONS, Api, Split, only_code
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
-from broker.security.acls import Operation
-from broker.serving.api import PARTITIONS, Api, Split, only_code
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 from wal.entry import META_TOPIC
 
 

@@ -8,20 +8,20 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-from broker.errors import ErrorCode
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
-from broker.protocol._generated.alter_replica_log_dirs import (
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from broker.security.acls import Operation
-from broker.serving.api import Api, Split
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 
 
 def handle(services: Services, request: Request, body: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from broker.coordinator.groups.share.member import check_ids
-from broker.errors import ErrorCode
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
-from broker.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
-from broker.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
-from broker.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult
-from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
 from broker.serving.groups import with_group_kinds
 from broker.serving.permissions import GROUP_MEMBER, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
+from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
+from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult
+from chronik._kafka.security.acls import Operation
 from wal.entry import GroupId
 
 

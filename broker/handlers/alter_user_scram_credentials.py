@@ -6,21 +6,21 @@ forwards it to the controller.
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.records import CredentialChanged
 from broker.network.request import Request
-from broker.protocol._generated.alter_user_scram_credentials import (
+from broker.serving.api import Api
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
     ScramCredentialUpsertion,
 )
-from broker.security.acls import Operation
-from broker.security.credentials import SHA_256, SHA_512, credential_of
-from broker.serving.api import Api
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.credentials import SHA_256, SHA_512, credential_of
 
 TIMEOUT_MS = 30_000
 CHANGES_MAX = 1_000

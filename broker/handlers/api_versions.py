@@ -10,22 +10,22 @@ from __future__ import annotations
 
 import re
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.api_versions import (
-    ApiVersion,
-    ApiVersionsRequest,
-    ApiVersionsResponse,
-    FinalizedFeatureKey,
-    SupportedFeatureKey,
-)
-from broker.protocol.api_table import ApiKey
 from broker.serving.api import Api, only_code
 from broker.serving.features import FEATURES, finalized_levels
 from broker.serving.groups import is_enabled
 from broker.serving.permissions import OPEN
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import (
+    ApiVersion,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
+)
+from chronik._kafka.protocol.api_table import ApiKey
 
 TELEMETRY_KEYS = (ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY)
 """Advertised only while there is a subscription: each librdkafka client that sees them writes a line to stderr."""

@@ -10,10 +10,17 @@ from functools import partial
 
 from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.consumer.member import Partition, by_topic
-from broker.errors import KafkaError
 from broker.io.steps import LOOK, Steps
 from broker.network.request import Request
-from broker.protocol._generated.consumer_group_describe import (
+from broker.security.acls import Rights
+from broker.serving.api import Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.long_responses import Build
+from broker.serving.permissions import Each, Need, Rule, allowed_operations
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
@@ -21,13 +28,7 @@ from broker.protocol._generated.consumer_group_describe import (
     Member,
     TopicPartitions,
 )
-from broker.security.acls import Operation, Resource, Rights
-from broker.serving.api import Api, Split
-from broker.serving.groups import coordinator
-from broker.serving.long_responses import Build
-from broker.serving.permissions import Each, Need, Rule, allowed_operations
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation, Resource
 
 CLASSIC_MEMBER, CONSUMER_MEMBER = 0, 1
 

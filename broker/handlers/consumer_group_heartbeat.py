@@ -11,20 +11,20 @@ from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.consumer.heartbeat import Heartbeat, HeartbeatResult, heartbeat
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH, by_topic
 from broker.coordinator.groups.subscription import TOPICS_MAX
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.consumer_group_heartbeat import (
-    Assignment,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    TopicPartitions,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.groups import check_enabled, client_host, coordinator, with_group_kinds
 from broker.serving.permissions import GROUP_MEMBER, Access, Limited
 from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.consumer_group_heartbeat import (
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_OWN_ID = 1
 URGENT_BYTES = 256 * 1024

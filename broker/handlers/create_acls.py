@@ -5,17 +5,17 @@ One that exists already is no error. Any broker accepts the request and forwards
 
 from __future__ import annotations
 
-from broker.errors import KafkaError
 from broker.handlers.describe_acls import check_active
 from broker.metadata.operations.acls import check_acl
 from broker.metadata.operations.draft import ItemResult
 from broker.network.request import Request
-from broker.protocol._generated.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
-from broker.security.acls import Acl, Operation
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
+from chronik._kafka.security.acls import Acl, Operation
 
 TIMEOUT_MS = 30_000
 

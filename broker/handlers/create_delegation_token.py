@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 from secrets import token_hex
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.tokens import CreateToken
 from broker.network.request import Request
-from broker.protocol._generated.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
-from broker.security.acls import NAME_CHARACTERS_MAX, Operation, Resource
+from broker.security.acls import NAME_CHARACTERS_MAX
 from broker.security.delegation import LIFETIME, RENEW_PERIOD, DelegationToken, credentials_of, fingerprint_of, hmac_of
 from broker.serving.api import Api
 from broker.serving.delegation import USER, change_token, period_ms, requester_of, secret_of
 from broker.serving.permissions import Access, Limited, Rule
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 RENEWERS_MAX = 20
 

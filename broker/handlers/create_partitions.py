@@ -7,21 +7,21 @@ from __future__ import annotations
 
 from collections import Counter
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.topics import check_partition_count
 from broker.network.request import Request
-from broker.protocol._generated.create_partitions import (
-    CreatePartitionsRequest,
-    CreatePartitionsResponse,
-    CreatePartitionsTopic,
-    CreatePartitionsTopicResult,
-)
-from broker.security.acls import Operation
 from broker.serving.api import Api, Split
 from broker.serving.leaders_wait import wait_for_leaders
 from broker.serving.permissions import Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.create_partitions import (
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreatePartitionsTopic,
+    CreatePartitionsTopicResult,
+)
+from chronik._kafka.security.acls import Operation
 
 
 async def handle(services: Services, request: Request, body: CreatePartitionsRequest) -> CreatePartitionsResponse:

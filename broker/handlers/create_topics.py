@@ -9,18 +9,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.operations import NewTopic
 from broker.network.request import Request
-from broker.protocol._generated.create_topics import (
-    CreatableTopic,
-    CreatableTopicConfigs,
-    CreatableTopicResult,
-    CreateTopicsRequest,
-    CreateTopicsResponse,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.authorization import DENIED
 from broker.serving.leaders_wait import wait_for_leaders
@@ -29,6 +20,15 @@ from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.topic_settings import DescribedSetting, SettingsView
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 
 async def handle(services: Services, request: Request, body: CreateTopicsRequest) -> CreateTopicsResponse:

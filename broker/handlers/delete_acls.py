@@ -6,25 +6,26 @@ from itertools import product
 
 from msgspec.structs import replace
 
-from broker.errors import KafkaError
 from broker.handlers.describe_acls import check_active, checked_filter
 from broker.io.steps import Steps, in_steps
 from broker.metadata.operations.acls import AT_ONCE_MAX, DeleteAcls
 from broker.metadata.operations.draft import ItemResult
 from broker.network.request import Request
-from broker.protocol._generated.delete_acls import (
-    DeleteAclsFilterResult,
-    DeleteAclsMatchingAcl,
-    DeleteAclsRequest,
-    DeleteAclsResponse,
-)
 from broker.security.acl_table import AclTable
-from broker.security.acls import Acl, AclFilter, Acls, Operation, Permission, of_named_resource
+from broker.security.acls import Acls, of_named_resource
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.turns import in_turns
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.delete_acls import (
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Permission
 
 TIMEOUT_MS = 30_000
 SEARCHED_MAX = AT_ONCE_MAX

@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 
 from broker.coordinator.groups.share.group import ShareGroup
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: DeleteGroupsRequest, reply: Reply) -> None:

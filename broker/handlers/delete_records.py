@@ -9,20 +9,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from broker.errors import ErrorCode
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
-from broker.protocol._generated.delete_records import (
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_records import (
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
-from broker.security.acls import Operation
-from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.permissions import Rule, each_topic
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 
 TIMEOUT_MS_MIN, TIMEOUT_MS_MAX = 100, 300_000
 

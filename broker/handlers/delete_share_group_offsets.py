@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse
-from broker.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsResponseTopic as TopicResult
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import Need, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse
+from chronik._kafka.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsResponseTopic as TopicResult
+from chronik._kafka.security.acls import Operation, Resource
 
 
 async def handle(services: Services, request: Request, body: DeleteShareGroupOffsetsRequest) -> DeleteShareGroupOffsetsResponse:

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections import Counter
 
-from broker.errors import ErrorCode
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
-from broker.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.permissions import Each, Need, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
+from chronik._kafka.security.acls import Operation, Resource
 
 
 async def handle(services: Services, request: Request, body: DeleteTopicsRequest) -> DeleteTopicsResponse:

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.network.request import Request
-from broker.protocol._generated.delete_acls import DeleteAclsFilter
-from broker.protocol._generated.describe_acls import AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse
-from broker.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource, places_for, select
+from broker.security.acls import places_for, select
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.turns import in_turns
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.delete_acls import DeleteAclsFilter
+from chronik._kafka.protocol._generated.describe_acls import AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 
 
 async def handle(services: Services, request: Request, body: DescribeAclsRequest) -> DescribeAclsResponse:

@@ -7,23 +7,23 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.network.request import Request
-from broker.protocol._generated.describe_client_quotas import (
+from broker.serving.api import Api
+from broker.serving.long_responses import Build
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_client_quotas import (
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
     EntityData,
     EntryData,
     ValueData,
 )
-from broker.security.acls import Operation
-from broker.security.quotas import ENTITY_TYPES, IP, entity_of
-from broker.serving.api import Api
-from broker.serving.long_responses import Build
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.quotas import ENTITY_TYPES, IP, entity_of
 
 EXACT, DEFAULT, ANY = 0, 1, 2
 

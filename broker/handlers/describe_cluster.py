@@ -5,14 +5,14 @@ v1 endpoint type (KIP-919; every controller is a broker here) · v2 fenced broke
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.describe_cluster import DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse
 from broker.serving.api import Api, only_code
 from broker.serving.offline import offline_brokers
 from broker.serving.permissions import OPEN, cluster_operations
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse
 
 _BROKERS = 1
 _CONTROLLERS = 2

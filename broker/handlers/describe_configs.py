@@ -8,11 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.topic_names import check_topic_name
 from broker.network.request import Request
-from broker.protocol._generated.describe_configs import (
+from broker.serving.altering import BROKER, BROKER_LOGGER, GROUP, TOPIC, unsupported_resource
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_settings
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from broker.serving.topic_settings import ConfigSource, DescribedSetting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
@@ -20,13 +26,7 @@ from broker.protocol._generated.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
-from broker.security.acls import Operation
-from broker.serving.altering import BROKER, BROKER_LOGGER, GROUP, TOPIC, unsupported_resource
-from broker.serving.api import Api, Split
-from broker.serving.permissions import on_settings
-from broker.serving.routes import returning
-from broker.serving.services import Services
-from broker.serving.topic_settings import ConfigSource, DescribedSetting
+from chronik._kafka.security.acls import Operation
 
 
 def handle(services: Services, request: Request, body: DescribeConfigsRequest) -> DescribeConfigsResponse:

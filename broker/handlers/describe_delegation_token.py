@@ -6,13 +6,7 @@ from functools import partial
 
 from broker.io.steps import Steps
 from broker.network.request import Request
-from broker.protocol._generated.describe_delegation_token import (
-    DescribedDelegationToken,
-    DescribedDelegationTokenRenewer,
-    DescribeDelegationTokenRequest,
-    DescribeDelegationTokenResponse,
-)
-from broker.security.acls import Operation, Resource, Rights
+from broker.security.acls import Rights
 from broker.security.delegation import DelegationToken, hmac_of
 from broker.serving.api import Api
 from broker.serving.delegation import USER, requester_of, secret_of
@@ -20,6 +14,13 @@ from broker.serving.long_responses import Build
 from broker.serving.permissions import in_handler
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.describe_delegation_token import (
+    DescribedDelegationToken,
+    DescribedDelegationTokenRenewer,
+    DescribeDelegationTokenRequest,
+    DescribeDelegationTokenResponse,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: DescribeDelegationTokenRequest) -> Build:

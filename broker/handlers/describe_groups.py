@@ -7,15 +7,15 @@ group as Dead.
 from __future__ import annotations
 
 from broker.coordinator.groups.group import GroupState
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.describe_groups import DescribedGroup, DescribedGroupMember, DescribeGroupsRequest, DescribeGroupsResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule, allowed_operations
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_groups import DescribedGroup, DescribedGroupMember, DescribeGroupsRequest, DescribeGroupsResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_NOT_FOUND = 6
 

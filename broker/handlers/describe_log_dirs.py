@@ -10,19 +10,19 @@ from functools import partial
 
 from broker.io.steps import Steps
 from broker.network.request import Request
-from broker.protocol._generated.describe_log_dirs import (
+from broker.serving.api import Api, only_code
+from broker.serving.long_responses import Build
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.protocol._generated.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-from broker.security.acls import Operation
-from broker.serving.api import Api, only_code
-from broker.serving.long_responses import Build
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 
 
 def handle(services: Services, request: Request, body: DescribeLogDirsRequest) -> Build:

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.errors import ErrorCode
 from broker.io.steps import Steps, in_steps
 from broker.network.request import Request
-from broker.protocol._generated.describe_producers import (
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.long_responses import Build
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,
     ProducerState,
     TopicResponse,
 )
-from broker.security.acls import Operation
-from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.long_responses import Build
-from broker.serving.permissions import Rule, each_topic
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 
 PRODUCER_ELEMENTS = 5
 """A producer takes as long as so many elements of other responses."""

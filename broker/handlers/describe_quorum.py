@@ -6,9 +6,14 @@ accepts the request and asks the leader of the metadata.
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.describe_quorum import (
+from broker.serving.api import PARTITIONS, Api, Split, only_code
+from broker.serving.broker import QuorumMember, QuorumStatus
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import returning
+from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     DescribeQuorumResponsePartitionData,
@@ -17,12 +22,7 @@ from broker.protocol._generated.describe_quorum import (
     Node,
     ReplicaState,
 )
-from broker.security.acls import Operation
-from broker.serving.api import PARTITIONS, Api, Split, only_code
-from broker.serving.broker import QuorumMember, QuorumStatus
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import returning
-from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.security.acls import Operation
 from wal.entry import META_TOPIC
 
 _NAMES = ("__cluster_metadata", META_TOPIC)

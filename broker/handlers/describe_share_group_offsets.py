@@ -6,20 +6,21 @@ v1 lag (KIP-1226). Sent to the coordinator, which asks the leaders of the partit
 from __future__ import annotations
 
 from broker.coordinator.groups.share.group import ShareGroup
-from broker.errors import KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequestGroup as AskedGroup
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponseGroup as GroupResult
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponsePartition as PartitionResult
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponseTopic as TopicResult
-from broker.security.acls import Operation, Resource, Rights
+from broker.security.acls import Rights
 from broker.serving.api import Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.shares.jobs import Position
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequestGroup as AskedGroup
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponseGroup as GroupResult
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponsePartition as PartitionResult
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponseTopic as TopicResult
+from chronik._kafka.security.acls import Operation, Resource
 
 
 async def handle(services: Services, request: Request, body: DescribeShareGroupOffsetsRequest) -> DescribeShareGroupOffsetsResponse:

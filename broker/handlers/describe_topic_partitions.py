@@ -10,20 +10,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
-from broker.protocol._generated.describe_topic_partitions import (
-    Cursor,
-    DescribeTopicPartitionsRequest,
-    DescribeTopicPartitionsResponse,
-    DescribeTopicPartitionsResponsePartition,
-    DescribeTopicPartitionsResponseTopic,
-    TopicRequest,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
 from broker.serving.offline import offline_brokers
@@ -31,6 +21,16 @@ from broker.serving.permissions import allowed_operations, in_handler
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_topic_partitions import (
+    Cursor,
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
+    TopicRequest,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 TOPICS_MAX = 2_000
 """Topics in one response."""

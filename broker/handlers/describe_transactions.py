@@ -6,14 +6,19 @@ from typing import Any
 
 from broker.coordinator.transactions.state import DECIDED, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.permissions import Access, Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_transactions import (
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+    TopicData,
+    TransactionState,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: DescribeTransactionsRequest) -> DescribeTransactionsResponse:

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
-from broker.errors import ErrorCode
 from broker.handlers.alter_user_scram_credentials import MECHANISM_NAMES
 from broker.io.steps import Steps, in_steps
 from broker.network.request import Request
-from broker.protocol._generated.describe_user_scram_credentials import (
-    CredentialInfo,
-    DescribeUserScramCredentialsRequest,
-    DescribeUserScramCredentialsResponse,
-    DescribeUserScramCredentialsResult,
-)
-from broker.security.acls import Operation
-from broker.security.credentials import Credentials
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_user_scram_credentials import (
+    CredentialInfo,
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+)
+from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.credentials import Credentials
 
 _NUMBERS = {name: number for number, name in MECHANISM_NAMES.items()}
 

@@ -10,23 +10,23 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import LOOK, SEND, Steps
 from broker.metadata.image import PartitionImage
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
-from broker.protocol._generated.elect_leaders import (
-    ElectLeadersRequest,
-    ElectLeadersResponse,
-    PartitionResult,
-    ReplicaElectionResult,
-)
-from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.turns import in_turns
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.elect_leaders import (
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    PartitionResult,
+    ReplicaElectionResult,
+)
+from chronik._kafka.security.acls import Operation
 from wal.entry import META_TOPIC
 
 REQUEST_BYTES_MAX = 64 * 1024

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from broker.coordinator.transactions.machine import Answer
 from broker.coordinator.transactions.state import VERSION_EPOCH_BUMP
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.permissions import Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
 from broker.serving.transactions import fenced_code
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_EPOCH_BUMP = 5
 

@@ -15,23 +15,23 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
 from broker.network.request import Request
 from broker.partition.api import CHUNKS_MAX, SLOW, Partition, ReadResult
-from broker.protocol._generated.fetch import FetchableTopicResponse, FetchResponse, PartitionData
-from broker.protocol._generated.fetch import FetchRequest as FetchMessage
-from broker.protocol.errors import ProtocolError
-from broker.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, decode_fetch_request, encode_fetch_response
-from broker.protocol.produce import PARTITIONS_FREE, LeaderHint
-from broker.security.acls import Operation, Resource
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.fetch_session import FetchContext
 from broker.serving.nearest import nearest_reads
 from broker.serving.permissions import in_handler
 from broker.serving.services import BYTES_FREE, Services
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import FetchableTopicResponse, FetchResponse, PartitionData
+from chronik._kafka.protocol._generated.fetch import FetchRequest as FetchMessage
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, decode_fetch_request, encode_fetch_response
+from chronik._kafka.protocol.produce import PARTITIONS_FREE, LeaderHint
+from chronik._kafka.security.acls import Operation, Resource
 
 SHORT_BYTES = 1024 * 1024
 """Size limit of a response while the memory budget is short."""

@@ -12,12 +12,9 @@ from typing import Any
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.partitioning import partition_for
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
-from broker.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api, Split
 from broker.serving.broker import Broker
 from broker.serving.isolation import is_cut_off
@@ -25,6 +22,9 @@ from broker.serving.permissions import Access, Each, Limited, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.turns import in_turns
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.security.acls import Operation, Resource
 from wal.entry import GroupId
 
 TOPICS = {0: GROUPS_TOPIC, 1: TRANSACTIONS_TOPIC}

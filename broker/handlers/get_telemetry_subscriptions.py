@@ -5,13 +5,13 @@ from __future__ import annotations
 from uuid import uuid4
 
 from broker.network.request import Request
-from broker.protocol._generated.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse
-from broker.records.compression import Codec
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import OPEN
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.telemetry.subscriptions import push_bytes_max, traits_of
+from chronik._kafka.protocol._generated.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse
+from chronik._kafka.records.compression import Codec
 
 
 def handle(services: Services, request: Request, body: GetTelemetrySubscriptionsRequest) -> GetTelemetrySubscriptionsResponse:

@@ -6,14 +6,14 @@ during that time.
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
 from broker.serving.api import Api
 from broker.serving.groups import coordinator
 from broker.serving.permissions import GROUP_MEMBER
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
 
 
 def handle(services: Services, request: Request, body: HeartbeatRequest, reply: Reply) -> None:

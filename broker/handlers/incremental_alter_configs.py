@@ -9,18 +9,18 @@ from __future__ import annotations
 from typing import Any
 
 from broker.network.request import Request
-from broker.protocol._generated.incremental_alter_configs import (
-    AlterConfigsResourceResponse,
-    IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
-)
-from broker.security.acls import Operation
 from broker.serving.altering import Alteration, Outcome, alter
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_settings
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.settings.broker import ACL_SETTINGS
+from chronik._kafka.protocol._generated.incremental_alter_configs import (
+    AlterConfigsResourceResponse,
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+)
+from chronik._kafka.security.acls import Operation
 
 
 async def handle(services: Services, request: Request, body: IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse:

@@ -12,15 +12,15 @@ from typing import Any
 
 from broker.coordinator.transactions.machine import Answer
 from broker.coordinator.transactions.state import NO_EPOCH, NO_PRODUCER_ID
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.permissions import Access, Limited, Rule
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.transactions import fenced_code
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_FENCED = 4
 

@@ -7,14 +7,14 @@ type in the response · v8 reason · v9 skip_assignment for a static leader that
 from __future__ import annotations
 
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Protocol
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 from broker.serving.api import WHOLE_BYTES, Api
 from broker.serving.groups import client_host, coordinator
 from broker.serving.permissions import GROUP_MEMBER
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 
 PROTOCOLS_MAX = 100
 FIRST_VERSION_MEMBER_ID_REQUIRED = 4

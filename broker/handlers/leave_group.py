@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 from broker.serving.api import Api
 from broker.serving.groups import coordinator
 from broker.serving.permissions import GROUP_MEMBER
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 
 FIRST_VERSION_MANY_MEMBERS = 3
 

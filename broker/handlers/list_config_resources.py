@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.errors import ErrorCode
 from broker.io.steps import Steps, in_steps
 from broker.network.request import Request
-from broker.protocol._generated.list_config_resources import ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse
-from broker.security.acls import Operation
 from broker.serving.altering import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from broker.serving.api import Api, only_code
 from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_config_resources import ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse
+from chronik._kafka.security.acls import Operation
 from wal.entry import META_TOPIC
 
 _TYPES = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)

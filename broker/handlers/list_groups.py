@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.network.request import Request
-from broker.protocol._generated.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
 from broker.serving.permissions import in_handler
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: ListGroupsRequest) -> Build:

@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
 from broker.partition.api import Partition
-from broker.protocol._generated.list_offsets import (
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Rule, each_topic
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_offsets import (
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from broker.security.acls import Operation
-from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.permissions import Rule, each_topic
-from broker.serving.routes import Reply, replying
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation
 
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6

@@ -8,22 +8,22 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from broker.errors import ErrorCode
 from broker.io.steps import Steps
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.network.request import Request
-from broker.protocol._generated.list_partition_reassignments import (
-    ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse,
-    OngoingPartitionReassignment,
-    OngoingTopicReassignment,
-)
-from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
 from broker.serving.long_responses import Build
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+    OngoingPartitionReassignment,
+    OngoingTopicReassignment,
+)
+from chronik._kafka.security.acls import Operation
 
 
 def handle(services: Services, request: Request, body: ListPartitionReassignmentsRequest) -> Build:

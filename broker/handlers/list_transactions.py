@@ -10,18 +10,18 @@ from functools import partial
 
 from broker.coordinator.transactions.state import IDLE, Transaction
 from broker.coordinator.transactions.state import TransactionState as State
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.memory import text_bytes
 from broker.network.request import Request
-from broker.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse, TransactionState
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
 from broker.serving.permissions import in_handler
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.settings.patterns import matcher
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse, TransactionState
+from chronik._kafka.security.acls import Operation, Resource
 
 MATCH_ELEMENTS = 12
 """Matching an id takes as long as so many elements of a response."""

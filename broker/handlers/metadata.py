@@ -12,15 +12,12 @@ from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.io.steps import ELEMENTS_PER_STEP, Steps, advance
 from broker.metadata.image import TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker
-from broker.protocol.metadata import NO_OPERATIONS, TopicsWriter
-from broker.security.acls import Operation, Resource, Rights
+from broker.security.acls import Rights
 from broker.serving.api import Api, Split
 from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
@@ -31,6 +28,10 @@ from broker.serving.permissions import allowed_operations, cluster_operations, i
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker
+from chronik._kafka.protocol.metadata import NO_OPERATIONS, TopicsWriter
+from chronik._kafka.security.acls import Operation, Resource
 from wal.entry import META_TOPIC, GroupId
 
 AUTO_CREATE_TIMEOUT_MS = 5_000

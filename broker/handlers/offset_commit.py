@@ -9,21 +9,21 @@ from __future__ import annotations
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
-from broker.protocol._generated.offset_commit import (
-    OffsetCommitRequest,
-    OffsetCommitResponse,
-    OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import PARTITIONS, Api, Split
 from broker.serving.groups import coordinator, name_and_id
 from broker.serving.permissions import Need, Rule, each_topic
 from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_TOPIC_ID = 10
 LAST_VERSION_RETENTION = 4

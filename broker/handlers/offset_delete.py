@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from broker.coordinator.groups.offsets import TopicPartition
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.offset_delete import (
-    OffsetDeleteRequest,
-    OffsetDeleteResponse,
-    OffsetDeleteResponsePartition,
-    OffsetDeleteResponseTopic,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import PARTITIONS, Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.permissions import Need, Rule, each_topic
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.offset_delete import (
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: OffsetDeleteRequest, reply: Reply) -> None:

@@ -12,10 +12,15 @@ from typing import Any
 
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import FetchedOffset
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import ELEMENTS_PER_STEP, Steps, in_steps
 from broker.network.request import Request
-from broker.protocol._generated.offset_fetch import (
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.groups import coordinator, name_and_id
+from broker.serving.permissions import Access, Each, Limited, Need, Rule
+from broker.serving.routes import Reply, replying
+from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
@@ -26,12 +31,7 @@ from broker.protocol._generated.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
-from broker.security.acls import Operation, Resource
-from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.groups import coordinator, name_and_id
-from broker.serving.permissions import Access, Each, Limited, Need, Rule
-from broker.serving.routes import Reply, replying
-from broker.serving.services import ZERO_ID, Services
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_MANY_GROUPS = 8
 FIRST_VERSION_TOPIC_ID = 10

@@ -6,18 +6,18 @@ v2 current leader epoch, for fencing · v3 replica id · v4 flexible.
 from __future__ import annotations
 
 from broker.network.request import Request
-from broker.protocol._generated.offset_for_leader_epoch import (
+from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.permissions import Need, Rule, each_topic
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.protocol._generated.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
-from broker.security.acls import Operation, Resource
-from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.permissions import Need, Rule, each_topic
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse:

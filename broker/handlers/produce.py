@@ -16,20 +16,20 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.timer_wheel import Slot
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.network.request import Request
 from broker.partition.api import AppendResult, Partition
-from broker.protocol._generated.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
-from broker.protocol._generated.produce import ProduceRequest as ProduceMessage
-from broker.protocol.errors import ProtocolError
-from broker.protocol.produce import LeaderHint, ProducedPartition, ProduceRequest, TopicKey, decode_produce_request, encode_produce_response
-from broker.records.batch import has_transactional
-from broker.security.acls import Operation, Resource
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.permissions import in_handler
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
+from chronik._kafka.protocol._generated.produce import ProduceRequest as ProduceMessage
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.produce import LeaderHint, ProducedPartition, ProduceRequest, TopicKey, decode_produce_request, encode_produce_response
+from chronik._kafka.records.batch import has_transactional
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_ABORTABLE: Final = 11
 FIRST_VERSION_ADDS: Final = 12  # adds the partition to the transaction if it is not part of it yet (KIP-890 part 2)

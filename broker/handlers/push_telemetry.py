@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
-from broker.records.compression import Codec, CompressionError, TooLargeError, decompress
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import OPEN
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.telemetry.otlp import read_values
 from broker.serving.telemetry.subscriptions import PUSH_BYTES_MAX, push_bytes_max, traits_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
+from chronik._kafka.records.compression import Codec, CompressionError, TooLargeError, decompress
 
 REQUEST_BYTES_MAX = 2 * PUSH_BYTES_MAX
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from broker.metadata.operations.tokens import SetTokenExpiry
 from broker.network.request import Request
-from broker.protocol._generated.renew_delegation_token import RenewDelegationTokenRequest, RenewDelegationTokenResponse
 from broker.security.delegation import RENEW_PERIOD, fingerprint_of
 from broker.serving.api import Api
 from broker.serving.delegation import change_token, period_ms, requester_of
 from broker.serving.permissions import in_handler
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.renew_delegation_token import RenewDelegationTokenRequest, RenewDelegationTokenResponse
 
 
 async def handle(services: Services, request: Request, body: RenewDelegationTokenRequest) -> RenewDelegationTokenResponse:

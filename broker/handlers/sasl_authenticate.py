@@ -6,11 +6,11 @@ v1 lifetime of the session (KIP-368) · v2 flexible. `broker.serving.authenticat
 from __future__ import annotations
 
 from broker.network.request import Request
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.permissions import OPEN
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 
 
 async def handle(services: Services, request: Request, body: SaslAuthenticateRequest) -> SaslAuthenticateResponse:

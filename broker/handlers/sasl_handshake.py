@@ -6,11 +6,11 @@ v0 the login follows without headers · v1 it follows in SaslAuthenticate reques
 from __future__ import annotations
 
 from broker.network.request import Request
-from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.permissions import OPEN
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 
 
 def handle(services: Services, request: Request, body: SaslHandshakeRequest) -> SaslHandshakeResponse:

@@ -5,9 +5,14 @@ v2 renewal of locks (KIP-1222). After NOT_LEADER_OR_FOLLOWER the acknowledgement
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.share_acknowledge import (
+from broker.serving.api import WHOLE_BYTES, Api, only_code
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from broker.serving.shares import ELEMENTS_MAX, SHARE_CONSUMER, ShareRequest, named_partitions, topic_and_index
+from broker.shares.sessions import CLOSE, OPEN
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.share_acknowledge import (
     LeaderIdAndEpoch,
     NodeEndpoint,
     PartitionData,
@@ -15,11 +20,6 @@ from broker.protocol._generated.share_acknowledge import (
     ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 )
-from broker.serving.api import WHOLE_BYTES, Api, only_code
-from broker.serving.routes import Reply, replying
-from broker.serving.services import Services
-from broker.serving.shares import ELEMENTS_MAX, SHARE_CONSUMER, ShareRequest, named_partitions, topic_and_index
-from broker.shares.sessions import CLOSE, OPEN
 
 
 def handle(services: Services, request: Request, body: ShareAcknowledgeRequest, reply: Reply) -> None:

@@ -10,18 +10,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.timer_wheel import Slot
 from broker.network.request import Request
-from broker.protocol._generated.share_fetch import (
-    AcquiredRecords,
-    LeaderIdAndEpoch,
-    NodeEndpoint,
-    PartitionData,
-    ShareFetchableTopicResponse,
-    ShareFetchRequest,
-    ShareFetchResponse,
-)
 from broker.serving.api import WHOLE_BYTES, Api, only_code
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
@@ -42,6 +32,16 @@ from broker.shares.delivery import Delivery, Demand
 from broker.shares.loading import READS_MAX
 from broker.shares.queues import PartitionQueues
 from broker.shares.sessions import CLOSE, OPEN
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.share_fetch import (
+    AcquiredRecords,
+    LeaderIdAndEpoch,
+    NodeEndpoint,
+    PartitionData,
+    ShareFetchableTopicResponse,
+    ShareFetchRequest,
+    ShareFetchResponse,
+)
 from wal.entry import GroupId
 
 RECORD_LIMIT = 1

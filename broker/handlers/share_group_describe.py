@@ -6,10 +6,17 @@ from functools import partial
 
 from broker.coordinator.groups.share.group import ASSIGNOR, ShareGroup
 from broker.coordinator.groups.share.member import ShareMember
-from broker.errors import KafkaError
 from broker.io.steps import LOOK, Steps
 from broker.network.request import Request
-from broker.protocol._generated.share_group_describe import (
+from broker.security.acls import Rights
+from broker.serving.api import Api, Split
+from broker.serving.groups import coordinator
+from broker.serving.long_responses import Build
+from broker.serving.permissions import Each, Need, Rule, allowed_operations
+from broker.serving.routes import returning
+from broker.serving.services import Services
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.share_group_describe import (
     Assignment,
     DescribedGroup,
     Member,
@@ -17,13 +24,7 @@ from broker.protocol._generated.share_group_describe import (
     ShareGroupDescribeResponse,
     TopicPartitions,
 )
-from broker.security.acls import Operation, Resource, Rights
-from broker.serving.api import Api, Split
-from broker.serving.groups import coordinator
-from broker.serving.long_responses import Build
-from broker.serving.permissions import Each, Need, Rule, allowed_operations
-from broker.serving.routes import returning
-from broker.serving.services import Services
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: ShareGroupDescribeRequest) -> Build:

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from broker.coordinator.groups.share.group import JOIN, LEAVE, Answer, Heartbeat, ShareGroup
 from broker.coordinator.groups.share.member import check_ids
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.share_group_heartbeat import Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions
-from broker.security.acls import Operation, Resource
 from broker.serving.api import WHOLE_BYTES, Api, only_code
 from broker.serving.groups import client_host, coordinator, with_group_kinds
 from broker.serving.permissions import GROUP_MEMBER, Access, Limited, Rule
 from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.share_group_heartbeat import (
+    Assignment,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 
 def handle(services: Services, request: Request, body: ShareGroupHeartbeatRequest, reply: Reply) -> Waiting:

@@ -14,20 +14,21 @@ from broker.coordinator.groups.streams.application import Application
 from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.groups.streams.member import Copy, Member, Role, Task, by_subtopology
 from broker.coordinator.groups.streams.topology import topics_of
-from broker.errors import KafkaError
 from broker.io.steps import LOOK, Steps
 from broker.network.request import Request
-from broker.protocol._generated import streams_group_describe as wire
-from broker.protocol._generated.streams_group_describe import DescribedGroup, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
-from broker.protocol._generated.streams_group_heartbeat import TopicInfo
-from broker.protocol._generated.streams_group_topology_description_update import StreamsGroupTopologyDescriptionUpdateRequest
-from broker.security.acls import Operation, Resource, Rights
+from broker.security.acls import Rights
 from broker.serving.api import Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.long_responses import Build
 from broker.serving.permissions import Each, Need, Rule, allowed_operations
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated import streams_group_describe as wire
+from chronik._kafka.protocol._generated.streams_group_describe import DescribedGroup, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
+from chronik._kafka.protocol._generated.streams_group_heartbeat import TopicInfo
+from chronik._kafka.protocol._generated.streams_group_topology_description_update import StreamsGroupTopologyDescriptionUpdateRequest
+from chronik._kafka.security.acls import Operation, Resource
 
 NOT_STORED, AVAILABLE = 1, 3
 

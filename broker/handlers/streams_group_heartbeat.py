@@ -15,18 +15,18 @@ from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_E
 from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.groups.streams.heartbeat import Caller, HeartbeatResult, heartbeat
 from broker.coordinator.groups.streams.topology import ID_CHARACTERS_MAX, StatusCode, check_topology, listed, normalize, topics_of
-from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.metadata.operations.operations import NewTopic
 from broker.network.request import Request
-from broker.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TopicInfo
-from broker.security.acls import Operation, Resource
 from broker.serving.api import Api
 from broker.serving.auditing import write_request
 from broker.serving.groups import check_enabled, client_host, coordinator, with_group_kinds
 from broker.serving.permissions import GROUP_MEMBER, Access, Limited
 from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TopicInfo
+from chronik._kafka.security.acls import Operation, Resource
 
 URGENT_BYTES = 256 * 1024
 """A member sends the whole topology when it joins, and may report offsets of all tasks."""

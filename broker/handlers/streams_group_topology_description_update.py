@@ -6,17 +6,17 @@ The coordinator keeps the description in memory. Its successor asks a member aga
 from __future__ import annotations
 
 from broker.coordinator.groups.streams.group import StreamsGroup
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol._generated.streams_group_topology_description_update import (
-    StreamsGroupTopologyDescriptionUpdateRequest,
-    StreamsGroupTopologyDescriptionUpdateResponse,
-)
 from broker.serving.api import Api
 from broker.serving.groups import coordinator
 from broker.serving.permissions import GROUP_MEMBER
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.streams_group_topology_description_update import (
+    StreamsGroupTopologyDescriptionUpdateRequest,
+    StreamsGroupTopologyDescriptionUpdateResponse,
+)
 
 
 def handle(services: Services, request: Request, body: StreamsGroupTopologyDescriptionUpdateRequest) -> StreamsGroupTopologyDescriptionUpdateResponse:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from broker.coordinator.groups.members import SyncResult
 from broker.coordinator.groups.rebalance import SyncRequest
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.sync_group import SyncGroupRequest, SyncGroupResponse
 from broker.serving.api import WHOLE_BYTES, Api
 from broker.serving.groups import coordinator
 from broker.serving.permissions import GROUP_MEMBER
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupResponse
 
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
 """A request contains the assignments of all members of a group."""

@@ -11,21 +11,21 @@ from collections.abc import Callable
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
-from broker.protocol._generated.txn_offset_commit import (
-    TxnOffsetCommitRequest,
-    TxnOffsetCommitResponse,
-    TxnOffsetCommitResponsePartition,
-    TxnOffsetCommitResponseTopic,
-)
-from broker.security.acls import Operation, Resource
 from broker.serving.api import PARTITIONS, Api, Split
 from broker.serving.groups import coordinator
 from broker.serving.permissions import Need, Rule, each_topic
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition,
+    TxnOffsetCommitResponseTopic,
+)
+from chronik._kafka.security.acls import Operation, Resource
 
 FIRST_VERSION_ABORTABLE = 4
 FIRST_VERSION_ADDS = 5

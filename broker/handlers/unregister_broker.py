@@ -5,14 +5,14 @@ Any broker accepts the request and forwards it to the controller. A running brok
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
-from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
+from chronik._kafka.security.acls import Operation
 
 TIMEOUT_MS = 30_000
 

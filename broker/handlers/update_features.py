@@ -5,18 +5,18 @@ v1 kind of change, validate only · v2 one result for all. Kafka's levels rise b
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import FEATURE_LEVEL, GROUP_KINDS, is_finalized
 from broker.metadata.operations.operations import UseLevel
 from broker.metadata.operations.upgrade import FinalizeUpgrade, check_finalizable
 from broker.network.request import Request
-from broker.protocol._generated.update_features import FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse
-from broker.security.acls import Operation
 from broker.serving.api import Api, only_code
 from broker.serving.features import FEATURES, finalized_levels
 from broker.serving.permissions import on_cluster
 from broker.serving.routes import returning
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.update_features import FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse
+from chronik._kafka.security.acls import Operation
 
 UPGRADE = 1
 """The other kinds of change are downgrades. Whoever asks for one does not want to close the way back."""

@@ -7,22 +7,22 @@ The marker is fenced like those of coordinators, which do not use this API.
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.request import Request
 from broker.partition.api import AppendResult
-from broker.protocol._generated.write_txn_markers import (
+from broker.serving.api import Api, Split
+from broker.serving.permissions import on_cluster
+from broker.serving.routes import Reply, replying
+from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
-from broker.records.control import Marker
-from broker.security.acls import Operation
-from broker.serving.api import Api, Split
-from broker.serving.permissions import on_cluster
-from broker.serving.routes import Reply, replying
-from broker.serving.services import Services
+from chronik._kafka.records.control import Marker
+from chronik._kafka.security.acls import Operation
 
 
 def handle(services: Services, request: Request, body: WriteTxnMarkersRequest, reply: Reply) -> None:

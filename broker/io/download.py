@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from broker.config import KeyStores, TlsConfig
 from broker.io.key_stores import load_trust
-from raft.address import is_loopback
+from chronik._base.address import is_loopback
 from wal.system import tls_context
 
 BYTES_MAX = 1024 * 1024

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, Protocol
 
 import chronik
 from broker.io.interpreter import resume_collector
-from wal.errors import InvariantError
+from chronik._base.errors import InvariantError
 from wal.system import die_first_without_memory
 
 LENGTH_BYTES = 4

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.config import NetworkConfig, NodeConfig
 from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
-from raft.address import is_wildcard, join_address
+from chronik._base.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
 from wal.entry import Buffer, GroupId
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from wal.errors import WalError
+from chronik._base.errors import WalError
 
 
 class Tasks:

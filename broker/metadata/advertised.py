@@ -12,7 +12,7 @@ from dataclasses import replace
 from broker.config import ListenerConfig, NodeConfig
 from broker.metadata.image import BrokerImage
 from broker.metadata.records import AdvertisedListener
-from raft.address import host_of, ip_of, is_loopback, is_wildcard
+from chronik._base.address import host_of, ip_of, is_loopback, is_wildcard
 
 
 def own_address(config: NodeConfig) -> tuple[str, int]:

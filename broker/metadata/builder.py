@@ -13,10 +13,11 @@ from typing import Any
 from broker.metadata import records as r
 from broker.metadata.image import BrokerImage, DeletionImage, MetadataImage, PartitionImage, TaskImage, TopicImage, TrashedTopic
 from broker.security.acl_table import AclTable
-from broker.security.acls import Acl, AclKey
+from broker.security.acls import AclKey
+from chronik._base.errors import check
+from chronik._kafka.security.acls import Acl
 from raft.core.cluster_id import is_recovery_of
 from wal.entry import GroupId, group_id
-from wal.errors import check
 
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state"})
 RESOURCE_TOPIC = 2

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from broker.metadata.mirrors import Mirror, TopicOrigin
 from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove, PrefixClaimed
 from broker.security.acls import Acls
-from broker.security.credentials import Credential
 from broker.security.delegation import DelegationToken
-from broker.security.quotas import Quotas
+from chronik._kafka.security.credentials import Credential
+from chronik._kafka.security.quotas import Quotas
 from raft.core.replica_id import replica_of
 from wal.entry import GroupId, group_id
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TASKS: Final = 1
 CREDENTIALS: Final = 2

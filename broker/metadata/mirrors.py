@@ -6,7 +6,7 @@ import re
 
 import msgspec
 
-from broker.security.acls import Acl
+from chronik._kafka.security.acls import Acl
 
 LOCAL_SETTINGS = frozenset({"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"})
 """Settings of a topic that name brokers. All others follow the source."""

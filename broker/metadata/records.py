@@ -13,12 +13,12 @@ from itertools import islice
 import msgspec
 
 from broker.metadata.mirrors import Mirror, TopicOrigin
-from broker.security.acls import Acl
-from broker.security.credentials import Credential
 from broker.security.delegation import DelegationToken
-from broker.security.quotas import Entity
+from chronik._base.errors import InvariantError
+from chronik._kafka.security.acls import Acl
+from chronik._kafka.security.credentials import Credential
+from chronik._kafka.security.quotas import Entity
 from wal.entry import Buffer
-from wal.errors import InvariantError
 
 FORMAT_VERSION = 1
 

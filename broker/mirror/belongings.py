@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import TypeVar
 
-from broker.errors import KafkaError
 from broker.metadata.builder import RESOURCE_GROUP
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
@@ -16,10 +15,14 @@ from broker.mirror.connection import SourceError, UnsupportedError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.positions import source_groups
 from broker.mirror.source import TOPICS_PER_REQUEST, Source
-from broker.protocol._generated.describe_client_quotas import DescribeClientQuotasRequest, DescribeClientQuotasResponse
-from broker.protocol._generated.describe_user_scram_credentials import DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse
-from broker.protocol._generated.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
-from broker.security.quotas import entity_of
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.describe_client_quotas import DescribeClientQuotasRequest, DescribeClientQuotasResponse
+from chronik._kafka.protocol._generated.describe_user_scram_credentials import (
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+)
+from chronik._kafka.protocol._generated.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
+from chronik._kafka.security.quotas import entity_of
 
 SET_FOR_GROUP = 8
 """The source of a value in DescribeConfigs."""

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from broker.errors import KafkaError
 from broker.metadata.mirrors import Handover
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.source import EARLIEST, LATEST, Source, leaders_of
 from broker.partition.api import SLOW, ReadResult
 from broker.partition.partition import Partition
-from broker.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC_POSITION
-from broker.records.reader import Record, RecordError, read_batch
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC_POSITION
+from chronik._kafka.records.reader import Record, RecordError, read_batch
 from raft.api import Clock
 from wal.entry import Buffer
 

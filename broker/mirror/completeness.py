@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from broker.errors import KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.mirrors import NOTHING_SELECTED, Cursor, Mirror, selects
 from broker.metadata.operations.controller import sleep
@@ -22,6 +21,7 @@ from broker.mirror.running import ROUND_MS
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, Topics, leaders_of
 from broker.mirror.status import TEXTS_MAX, partitions_of, texts_of
+from chronik._kafka.errors import KafkaError
 
 ARRIVAL_MS, POLL_MS = ROUND_MS + 2_000, 250
 """A mirror that keeps up has copied a change after ARRIVAL_MS."""

@@ -6,18 +6,18 @@ import asyncio
 import ssl
 
 from broker.config import KeyStores, TlsConfig
-from broker.errors import ErrorCode
 from broker.io.key_stores import load_key, load_trust
 from broker.metadata.mirrors import SourceAccess
 from broker.mirror.bearer import BearerTokens
-from broker.network.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol.api_keys import APIS
-from broker.protocol.errors import ProtocolError
-from broker.protocol.message import Message
-from broker.security.credentials import OAUTHBEARER
-from broker.security.logging_in import Login
-from raft.address import join_address
+from chronik._base.address import join_address
+from chronik._kafka.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.security.credentials import OAUTHBEARER
+from chronik._kafka.security.logging_in import Login
 from wal.system import tls_context
 
 CLIENT_ID = "chronik-mirror"

@@ -11,8 +11,8 @@ from broker.mirror.source import NO_TOPIC_ID, Leader
 from broker.mirror.status import PartitionStatus, State
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.partition import Partition
-from broker.protocol._generated.fetch import PartitionData
-from broker.records.copied import DamagedBatchError, UnusableBatchError
+from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.records.copied import DamagedBatchError, UnusableBatchError
 
 log = logging.getLogger("chronik_cluster")
 

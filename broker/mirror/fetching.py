@@ -9,14 +9,14 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from broker.errors import ErrorCode
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.controller import sleep
 from broker.mirror.connection import SourceError, UnsupportedError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import Copy
 from broker.mirror.source import EARLIEST, LATEST, Leader, Source, leaders_of
-from broker.protocol._generated.fetch import PartitionData
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import PartitionData
 from wal.entry import GroupId
 
 FETCH_BYTES, FETCH_BYTES_MIN = 8 << 20, 64 << 10

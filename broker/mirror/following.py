@@ -14,7 +14,7 @@ from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
 from broker.mirror.settings import settings_of_copy
 from broker.mirror.source import TOPICS_PER_REQUEST, Settings, Source, Topics
-from broker.protocol._generated.metadata import MetadataResponseTopic
+from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 
 BROKERS_TOPICS = (
     "__(consumer_offsets|transaction_state|share_group_state|cluster_metadata|remote_log_metadata|meta)"

@@ -15,15 +15,15 @@ from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import COPIED_EPOCH, CommitRequest
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
 from broker.mirror.positions import IDLE, check_shares, share_offsets
 from broker.mirror.source import SHARE, Place, Source
-from broker.protocol._generated.list_groups import ListedGroup
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.list_groups import ListedGroup
 
 GROUPS_AT_A_TIME = 20
 

@@ -8,11 +8,11 @@ import msgspec
 
 from broker.coordinator.groups.offsets import COPIED_EPOCH
 from broker.coordinator.groups.share.group import ShareGroup
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
 from broker.mirror.connection import check_code
 from broker.mirror.context import MirrorContext, SharePosition
 from broker.mirror.source import SHARE, Place, Source
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 IDLE = ("Empty", "Dead", "")

@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.mirrors import Handover, Mirror, selects
@@ -24,6 +23,7 @@ from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Leader, Place, Source, leaders_of
 from broker.mirror.status import PartitionStatus, State, by_topic, partitions_of, texts_of
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 GLANCE_MS = 1_000
 """How long the source is watched for writes while the copy is still behind."""

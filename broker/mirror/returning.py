@@ -14,18 +14,18 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.mirrors import Cursor
 from broker.mirror.comparing import PART_MS, READ_BYTES, read_own
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.source import EARLIEST, LATEST, Leader, Source, leaders_of
 from broker.mirror.writing import append
-from broker.network.committed import committed_records, size_in_memory
 from broker.partition.partition import Partition
-from broker.protocol._generated.fetch import AbortedTransaction, PartitionData
-from broker.records.batch import HEADER_BYTES, MAX_SEQUENCE
-from broker.records.builder import build_batch
-from broker.records.reader import Record, RecordError
+from chronik._kafka.committed import committed_records, size_in_memory
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.fetch import AbortedTransaction, PartitionData
+from chronik._kafka.records.batch import HEADER_BYTES, MAX_SEQUENCE
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, RecordError
 from raft.api import Clock
 
 BATCH_BYTES, DECODED_BYTES = 512 << 10, 8 << 20

@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import RELEASE_0_3, check_finalized
 from broker.metadata.mirrors import Cursor, Handover, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, sleep
@@ -27,6 +26,7 @@ from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
 from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
 DOORS_MS, POLL_MS = 3_000, 50

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from broker.errors import KafkaError
 from broker.metadata.image import TopicImage
 from broker.metadata.mirrors import Mirror
 from broker.mirror.belongings import Belongings
@@ -16,6 +15,7 @@ from broker.mirror.following import follow_acls, follow_topics, make_plan, refus
 from broker.mirror.groups import GroupCopier
 from broker.mirror.source import Source
 from broker.mirror.status import TEXTS_MAX, PartitionStatus, texts_of
+from chronik._kafka.errors import KafkaError
 
 ROUND_MS = 5_000
 REST_FACTOR, REST_MS_MAX = 10, 60_000

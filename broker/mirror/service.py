@@ -9,7 +9,6 @@ from typing import TypeVar
 import msgspec
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.mirrors import EndPromotion, find_mirror, handover_of, is_promoting
@@ -25,6 +24,7 @@ from broker.mirror.source import Source
 from broker.mirror.status import NodeReport, PartitionStatus, State
 from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 METHOD_REPORT, METHOD_PROMOTED, METHOD_GROUPS, METHOD_COMPARE = "mirror.report", "mirror.promoted", "mirror.groups", "mirror.compare"

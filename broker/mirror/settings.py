@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.errors import KafkaError
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.mirror.source import Settings
-from broker.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, TOPIC_SETTINGS, topic_default, validate_topic_config
 from broker.settings.definition import format_value
 from broker.settings.schemas import SCHEMA_SETTINGS
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
 
 SET_FOR_TOPIC, NOT_SET = 1, 5
 """Sources of a value in DescribeConfigs. The others are settings of the broker."""

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from broker.mirror.connection import check_code
 from broker.mirror.positions import Offset
 from broker.mirror.source import Place, Source, grouped_by_topic
-from broker.protocol._generated import alter_share_group_offsets as shares
-from broker.protocol._generated import offset_commit as commits
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.protocol._generated import alter_share_group_offsets as shares
+from chronik._kafka.protocol._generated import offset_commit as commits
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 
 TIMEOUT_MS = 15_000
 

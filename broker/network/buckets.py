@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from math import ceil
 
-from broker.security.quotas import Entity, Quota
+from chronik._kafka.security.quotas import Entity, Quota
 from raft.api import Clock
 
 OWNERS_MAX = 10_000

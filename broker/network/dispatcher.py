@@ -17,7 +17,6 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes, waiting_request_bytes
 from broker.network import blocked_by
 from broker.network.connection import Connection
@@ -25,8 +24,9 @@ from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY
 from broker.network.stats import NetworkStats
 from broker.network.steps import measured
 from broker.network.turns import CpuMeter
-from broker.protocol.errors import ProtocolError
-from broker.protocol.headers import decode_request_header
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.headers import decode_request_header
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")

@@ -21,7 +21,7 @@ from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.network.tls import Certificates, Greeting, Handshakes
 from broker.network.turns import Turns
-from raft.address import AddressError, canonical_host, host_of, is_wildcard, join_address
+from chronik._base.address import AddressError, canonical_host, host_of, is_wildcard, join_address
 from raft.api import Clock
 from wal.entry import Buffer
 from wal.troubles import Trouble

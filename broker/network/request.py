@@ -16,9 +16,9 @@ from typing import Any, Final, Protocol
 from broker.config import ListenerConfig
 from broker.network.stats import ApiStats
 from broker.network.turns import Share
-from broker.protocol.message import Message
 from broker.security.acls import Rights
 from broker.security.session import Session
+from chronik._kafka.protocol.message import Message
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from broker.metrics import Family
-from broker.security.quotas import ALL_QUOTAS
+from chronik._kafka.security.quotas import ALL_QUOTAS
 from wal.troubles import Troubles
 
 LATENCY_BUCKETS = 28

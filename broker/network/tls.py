@@ -16,12 +16,12 @@ from functools import partial
 from typing import Any
 
 from broker.config import TlsConfig
-from broker.errors import TlsError
 from broker.io.key_stores import load_key, load_trust
 from broker.io.pem import find_mistake
 from broker.network.alerts import handshake_socket, send_alerts
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
+from chronik._kafka.errors import TlsError
 from wal.system import tls_context
 
 log = logging.getLogger("chronik_server")

@@ -11,13 +11,13 @@ from broker.io.timer_wheel import TimerWheel
 from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
-from broker.protocol.api_table import SERVED, ApiKey
 from broker.serving.api import Api
 from broker.serving.broker import Broker
 from broker.serving.fetch_session import FetchSessionCache
 from broker.serving.routes import route_of
 from broker.serving.services import Services
 from broker.settings import int_setting
+from chronik._kafka.protocol.api_table import SERVED, ApiKey
 
 SERVED_APIS: dict[int, Api[Any]] = {key: import_module(f"broker.handlers.{ApiKey(key).name.lower()}").API for key in SERVED}
 

@@ -9,7 +9,6 @@ from typing import NoReturn
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.addresses import AddressBook
 from broker.metadata.advertised import own_address, own_listeners
 from broker.metadata.image import MetadataImage
@@ -35,11 +34,12 @@ from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.repair import KeepFiles
+from chronik._base.errors import DamageError, DataDirectoryError
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.membership import encode, simple
 from raft.core.replica_id import generation_of, node_of, replica_of
 from wal.api import GroupLog
 from wal.entry import META_GROUP, META_TOPIC
-from wal.errors import DamageError, DataDirectoryError
 from wal.snapshot import SnapshotStore
 
 logger = logging.getLogger("chronik_cluster")

@@ -14,7 +14,7 @@ import msgspec
 from broker.metadata.joining.identity import as_retired
 from broker.node.health.neighbours import Neighbours
 from broker.node.parts.base import NodeBase
-from wal.errors import DataDirectoryError
+from chronik._base.errors import DataDirectoryError
 
 METHOD_REMEMBERED = "node.remembered"
 CALL_TIMEOUT_MS = 500

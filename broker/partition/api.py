@@ -10,10 +10,10 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from broker.errors import ErrorCode
 from broker.partition.producers import ProducerDescription
 from broker.partition.verification import Then
-from broker.records.control import Marker
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.control import Marker
 from wal.api import READ_ENTRIES_MAX
 from wal.entry import Buffer, GroupId
 

@@ -22,7 +22,6 @@ from typing import Final
 import crc32c
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult
 from broker.partition.config import ANY_RECORD_BYTES, MAX_ENTRY_BYTES, TopicConfig
 from broker.partition.context import PartitionContext, Watermarks
@@ -35,12 +34,13 @@ from broker.partition.producers import ProducerTable, SequenceGapError
 from broker.partition.state import ExpireProducers, LogStart, encode_command
 from broker.partition.verification import TransactionGate, Verification
 from broker.partition.waiters import AppendQueue, WaitingAppend
-from broker.records.batch import check_batches, prepared_batches, stamp, stamp_log_append_time
-from broker.records.control import Marker, marker_batch
 from broker.settings import ORDINARY_MESSAGE_BYTES
+from chronik._base.errors import check
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import check_batches, prepared_batches, stamp, stamp_log_append_time
+from chronik._kafka.records.control import Marker, marker_batch
 from raft.api import Group, Proposal
 from wal.entry import Buffer, EntryKind
-from wal.errors import check
 
 MAX_RECORDS_PER_ENTRY: Final = 0x7FFFFFFF
 ENTRY_BATCHES_MAX: Final = 2_000

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from broker.errors import KafkaError
-from broker.records.compression import CODEC_NAMES
 from broker.settings import TOPIC_SETTINGS, in_unit_of_topics
 from broker.settings.definition import SettingValue, parse
 from broker.settings.schemas import SchemaRules, schema_rules
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records.compression import CODEC_NAMES
 
 MAX_ENTRY_BYTES = 64 * 1024 * 1024
 """Limit of one Raft entry, and so of one produce request's records for a partition."""

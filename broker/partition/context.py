@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from broker.errors import KafkaError
 from broker.partition.observer import Observe
 from broker.partition.read_cache import ReadCache
 from broker.partition.schemas import SchemaChecks
 from broker.partition.tier_state import NOT_TIERED, RemoteReads, TierState
 from broker.partition.verification import Verify
-from broker.records.expansion import ExpansionLimit
-from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records.expansion import ExpansionLimit
+from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from raft.api import Clock
 from wal.entry import GroupId
 

@@ -19,12 +19,12 @@ from broker.partition.context import PartitionContext
 from broker.partition.copy_state import COPYING, PROMOTED, SEALED, CopyState
 from broker.partition.producers import ProducerTable
 from broker.partition.state import encode_command
-from broker.records.batch import prepared_batches, stamp
-from broker.records.control import Marker, marker_batch
-from broker.records.copied import Run, RunLimits, UnusableBatchError, next_run
+from chronik._base.errors import check
+from chronik._kafka.records.batch import prepared_batches, stamp
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.copied import Run, RunLimits, UnusableBatchError, next_run
 from raft.api import Proposal
 from wal.entry import Buffer, EntryKind
-from wal.errors import check
 
 RUN_BYTES = 1 << 20
 GAP_MAX = 1 << 46
@@ -66,7 +66,7 @@ class CopyWriter:
             self._set(state)
 
     def next_run(self, data: memoryview, one_batch: bool) -> Run | None:
-        """The first batches of a fetch response, for `append`. Raises the errors of `broker.records.copied`."""
+        """The first batches of a fetch response, for `append`. Raises the errors of `chronik._kafka.records.copied`."""
         limits = RunLimits(min(RUN_BYTES, self._appender.config.segment_bytes >> 3), 1 if one_batch else ENTRY_BATCHES_MAX, MAX_ENTRY_BYTES)
         return next_run(data, self.end_offset, self._term, limits)
 

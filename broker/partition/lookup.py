@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from broker.errors import ErrorCode
 from broker.partition.context import Watermarks
 from broker.partition.reading import slice_chunks
 from broker.partition.tier_state import RemoteReads
-from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES
-from broker.records.contents import timed_batches
-from broker.records.reader import RecordError, read_batch
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES
+from chronik._kafka.records.contents import timed_batches
+from chronik._kafka.records.reader import RecordError, read_batch
 from raft.api import Group
 from wal.api import GroupLog, ReadJob
 from wal.entry import Entry, EntryKind

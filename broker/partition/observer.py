@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from broker.partition.api import AppendResult
+from chronik._base.errors import DamageError
 from wal.entry import Buffer
-from wal.errors import DamageError
 
 APPLY_BYTES = 128 << 10
 """Observers process each record. Entries of this size take them some 10 ms."""

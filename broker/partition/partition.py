@@ -13,7 +13,6 @@ from typing import Final
 
 import crc32c
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.appending import Appender
 from broker.partition.config import TopicConfig
@@ -34,13 +33,14 @@ from broker.partition.tier_state import TierState
 from broker.partition.transactions import TransactionIndex
 from broker.partition.verification import Then, TransactionGate, Verification, produce_error
 from broker.partition.waiters import FetchWaiters
-from broker.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, stored_batches
-from broker.records.contents import has_unset_timestamp
-from broker.records.control import Marker, MarkerEnd, markers_of
+from chronik._base.errors import check
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, stored_batches
+from chronik._kafka.records.contents import has_unset_timestamp
+from chronik._kafka.records.control import Marker, MarkerEnd, markers_of
 from raft.api import Group, Proposal
 from wal.api import AppliedState, SegmentSummary
 from wal.entry import Entry, EntryKind, GroupId, group_id
-from wal.errors import check
 
 __all__ = ["Partition", "PartitionContext", "TopicConfig"]
 

@@ -14,18 +14,18 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult, RecordProblem
 from broker.partition.config import MAX_ENTRY_BYTES, TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.schemas import Question
-from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchInfo, check_batches
-from broker.records.builder import rebuilt, renumbered
-from broker.records.compression import CompressionError, TooLargeError, compress, decompress
-from broker.records.contents import ANY_TIME, RECORDS_PER_STEP, scan_records
-from broker.records.record_scan import RecordScan
-from broker.records.schema_scan import SchemaScan
 from broker.settings.schemas import SchemaRules
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchInfo, check_batches
+from chronik._kafka.records.builder import rebuilt, renumbered
+from chronik._kafka.records.compression import CompressionError, TooLargeError, compress, decompress
+from chronik._kafka.records.contents import ANY_TIME, RECORDS_PER_STEP, scan_records
+from chronik._kafka.records.record_scan import RecordScan
+from chronik._kafka.records.schema_scan import SchemaScan
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.transactions import TransactionIndex
-from broker.records.batch import CONTROL_BIT, MAX_SEQUENCE, TRANSACTIONAL_BIT, BatchInfo, last_sequence, stored_batches
-from broker.records.control import Marker, MarkerEnd, markers_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import CONTROL_BIT, MAX_SEQUENCE, TRANSACTIONAL_BIT, BatchInfo, last_sequence, stored_batches
+from chronik._kafka.records.control import Marker, MarkerEnd, markers_of
 from wal.entry import Buffer
 
 REMEMBERED_BATCHES: Final = 5

@@ -12,17 +12,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import itemgetter
 
-from broker.errors import ErrorCode
 from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
 from broker.partition.appending import Appender
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.disk_reads import DiskReads
 from broker.partition.producers import ProducerTable
 from broker.partition.tier_state import Block
-from broker.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
-from broker.records.builder import gap_batch
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
+from chronik._kafka.records.builder import gap_batch
 from wal.entry import RANGE, Buffer, Entry, EntryKind, GroupId
-from wal.errors import DamageError
 
 _CURSORS = 64
 EMPTY_READS_MAX = 16

@@ -10,8 +10,8 @@ from itertools import compress as selected
 
 import msgspec
 
-from broker.records.compression import CompressionError, compress, decompress
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
+from chronik._kafka.records.compression import CompressionError, compress, decompress
 
 PAGE_RUNS = 512
 NEVER = (1 << 63) - 1

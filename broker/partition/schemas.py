@@ -7,12 +7,12 @@ from functools import partial
 
 import msgspec
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, RecordProblem
 from broker.partition.config import MAX_ENTRY_BYTES
-from broker.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES
-from broker.records.schema_scan import KEY, VALUE, Accepted, SchemaScan
 from broker.settings.schemas import SchemaRules
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import ATTRIBUTES_POSITION, CODEC_MASK, HEADER, HEADER_BYTES
+from chronik._kafka.records.schema_scan import KEY, VALUE, Accepted, SchemaScan
 from wal.troubles import Trouble, Troubles
 
 REMEMBER_MS = 30_000

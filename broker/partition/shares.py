@@ -13,11 +13,11 @@ from typing import Protocol
 
 import msgspec
 
-from broker.errors import ErrorCode
 from broker.partition.runs import Run, RunTable
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
 from wal.api import SegmentSummary
 from wal.entry import Buffer
-from wal.errors import DamageError
 
 PREFIX = b"\x93\x01\x03"
 """The beginning of the command [1, 3, …] in msgpack; see `broker.partition.state`."""

@@ -27,7 +27,7 @@ from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.shares import ShareCommand, decode_share_command
 from broker.partition.tier_state import NOT_TIERED, TierState
 from broker.partition.transactions import AbortedIndex, TransactionIndex
-from wal.errors import DamageError, check
+from chronik._base.errors import DamageError, check
 
 STATE_VERSION = 2
 COMMAND_VERSION = 1

@@ -15,8 +15,8 @@ from typing import NamedTuple
 from broker.partition.context import Watermarks
 from broker.partition.lookup import SearchJob, Wanted
 from broker.partition.retention import ended_ms
-from broker.records.batch import stored_batches
-from broker.records.contents import has_unset_timestamp, timed_batches
+from chronik._kafka.records.batch import stored_batches
+from chronik._kafka.records.contents import has_unset_timestamp, timed_batches
 from raft.api import Group
 from wal.api import SegmentSummary
 from wal.entry import Entry, EntryKind

@@ -7,8 +7,8 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from broker.errors import ErrorCode
 from broker.partition.transactions import AbortedIndex
+from chronik._kafka.errors import ErrorCode
 from wal.entry import Entry
 
 

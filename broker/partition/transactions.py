@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from sys import byteorder
 
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
 
 _FIELDS = 4
 _LAST_OFFSET = 2

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from broker.errors import ErrorCode
 from broker.partition.producers import ProducerTable
+from chronik._kafka.errors import ErrorCode
 
 MAX_WAITING = 1_000
 """Limit of one producer's requests that wait for the coordinator. A client has five in flight."""

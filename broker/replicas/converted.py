@@ -9,12 +9,12 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import ConfigOp
+from chronik._kafka.errors import KafkaError
 from wal.filesystem import FileSystem
 from wal.logs.converted import read_converted, remove_converted
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.replicas.table import Replicas
+from chronik._kafka.errors import KafkaError
 
 log = logging.getLogger("chronik_cluster")
 

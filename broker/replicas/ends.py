@@ -11,7 +11,7 @@ from broker.io.links import Links
 from broker.metadata.leaders import NO_LEADER, LeaderTable
 from broker.partition.api import ReadResult
 from broker.partition.partition import Partition
-from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT
+from chronik._kafka.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT
 from raft.api import Clock
 from wal.entry import GroupId
 

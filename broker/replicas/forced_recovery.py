@@ -16,11 +16,11 @@ from broker.metadata.records import BrokerUnregistered, ClusterCreated, Partitio
 from broker.metadata.replication.membership import own_replica
 from broker.metadata.replication.snapshots import newest_usable
 from broker.replicas.lost_node import flush, lead_alone, possible_configurations
+from chronik._base.errors import DamageError
 from raft.core.membership import decode
 from raft.core.replica_id import generation_of, node_of
 from wal.api import AppliedState, GroupLog
 from wal.entry import META_GROUP, GroupId
-from wal.errors import DamageError
 from wal.logs.store import WalStore
 from wal.snapshot import SnapshotStore
 

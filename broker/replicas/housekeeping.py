@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Sequence, Sized
 from functools import partial
 
 from broker.io.steps import Steps, run_steps
+from chronik._base.errors import WalError
 from raft.api import Clock
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.driver import Driver
 from raft.group import RaftGroup
 from wal.entry import GroupId
-from wal.errors import WalError
 
 log = logging.getLogger("chronik_cluster")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import LARGE_BATCHES
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
 from broker.metadata.operations.operations import UseLevel
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.api import WalStore
 from wal.troubles import Trouble, Troubles
 

@@ -9,13 +9,13 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RANGES
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
 from broker.metadata.operations.operations import UseRanges
 from broker.partition.partition import Partition
+from chronik._kafka.errors import KafkaError
 from raft.api import Disk
 from wal.entry import Entry
 from wal.logs.directory import mark_for_ranges

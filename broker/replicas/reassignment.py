@@ -14,7 +14,6 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from broker.errors import KafkaError
 from broker.io.links import Links
 from broker.io.steps import CHANGE, Steps
 from broker.io.tasks import Tasks
@@ -24,6 +23,7 @@ from broker.metadata.planning.reconciler import plan_partition
 from broker.replicas.group_views import alive_nodes, view_of
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas
+from chronik._kafka.errors import KafkaError
 from raft.core.membership import Membership
 from raft.group import RaftGroup
 from wal.entry import META_GROUP, GroupId

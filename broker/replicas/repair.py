@@ -13,13 +13,13 @@ import os
 import shutil
 from collections.abc import Callable
 
-from broker.errors import KafkaError
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.replicas.reassignment import METHOD_IS_MEMBER
 from broker.replicas.table import Replicas
+from chronik._kafka.errors import KafkaError
 from raft.api import Disk
 from raft.core.replica_id import generation_of, replica_of
 from raft.group import RaftGroup

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from broker.errors import ErrorCode
 from broker.partition.cleaning.scope import dirty_ratio
 from broker.partition.observer import Observer
 from broker.partition.partition import Partition
 from broker.partition.retention import Deletion, Grace, expired, superseded
 from broker.replicas.surveys import Surveys
+from chronik._kafka.errors import ErrorCode
 from wal.api import SegmentSummary
 from wal.entry import GroupId
 

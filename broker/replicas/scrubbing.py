@@ -16,10 +16,10 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.partition.partition import Partition
+from chronik._base.errors import DamageError
 from raft.api import Clock, Disk
 from wal.api import CheckJob
 from wal.entry import Entry, GroupId
-from wal.errors import DamageError
 from wal.filesystem import FileSystem, read_file, write_durably
 from wal.troubles import Trouble
 

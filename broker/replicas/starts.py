@@ -16,13 +16,13 @@ from typing import Any
 from broker.metadata.replication.group import SendSnapshot
 from broker.metadata.replication.snapshots import SnapshotFiles
 from broker.partition.state import without_aborted
+from chronik._base.errors import DamageError, TemporaryError
 from raft.core.membership import decode, encode
 from raft.core.replica_id import node_of
 from raft.driver import Driver
 from raft.group import RaftGroup
 from wal.api import AppliedState, StartState
 from wal.entry import META_GROUP, Buffer, GroupId
-from wal.errors import DamageError, TemporaryError
 from wal.frame import BadFrame, pack_state, read_state
 
 log = logging.getLogger("chronik_raft")

@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
-from raft.address import canonical_host, ip_of
+from chronik._base.address import canonical_host, ip_of
 
 _MAPPED_PREFIX_BITS = 96
 

@@ -11,7 +11,7 @@ from base64 import b64encode
 
 import msgspec
 
-from broker.security.credentials import HASHES, SALT_BYTES, Credential, new_credential
+from chronik._kafka.security.credentials import HASHES, SALT_BYTES, Credential, new_credential
 
 SECRET_KEY = "delegation.token.secret.key"
 LIFETIME = "delegation.token.max.lifetime.ms"

@@ -10,8 +10,8 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 
-from broker.security.credentials import Credentials, find, is_proof, mac
 from broker.security.mechanism import OTHER_AUTHORIZATION_ID, LoginError
+from chronik._kafka.security.credentials import Credentials, find, is_proof, mac
 
 TOKEN_BYTES_MAX = 4096
 

@@ -8,10 +8,10 @@ import re
 from broker.network.buckets import Buckets
 from broker.network.muting import Muting
 from broker.network.request import ClientConnection
-from broker.security.quotas import CONNECTIONS, quota_of_address
 from broker.serving.broker import Broker
 from broker.settings import int_setting
-from raft.address import ip_of
+from chronik._base.address import ip_of
+from chronik._kafka.security.quotas import CONNECTIONS, quota_of_address
 
 log = logging.getLogger("chronik_server")
 

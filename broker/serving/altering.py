@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import GROUP_KINDS
 from broker.metadata.operations.draft import check_level
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.topic_names import check_topic_name
 from broker.serving.services import Services
 from broker.serving.turns import gathered
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 TIMEOUT_MS = 30_000

@@ -7,9 +7,9 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Generic, NamedTuple, TypeVar
 
 from broker.network.request import ErrorBody, Handler, no_error_body
-from broker.protocol.message import Message
 from broker.serving.permissions import Rule
 from broker.serving.services import Services
+from chronik._kafka.protocol.message import Message
 
 ANY_SIZE = 2**31 - 1
 WHOLE_BYTES = 64 * 1024

@@ -13,13 +13,9 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.io.steps import Steps
 from broker.network.request import ClientConnection, Request
-from broker.protocol._generated.offset_commit import OffsetCommitRequest
-from broker.protocol.api_keys import APIS, ApiKey
-from broker.protocol.message import Message, Structure
 from broker.security.acls import ANONYMOUS
 from broker.serving.api import Api
 from broker.serving.long_responses import Build
@@ -27,7 +23,11 @@ from broker.serving.services import Services
 from broker.serving.summary import fields_of, summary
 from broker.settings.names import is_secret
 from broker.settings.topic import TOPIC_SETTINGS
-from raft.address import canonical_host, host_of
+from chronik._base.address import canonical_host, host_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.offset_commit import OffsetCommitRequest
+from chronik._kafka.protocol.api_keys import APIS, ApiKey
+from chronik._kafka.protocol.message import Message, Structure
 
 ERRORS_MAX = 100
 SERIES_MS, SERIES_MAX = 60_000, 10_000

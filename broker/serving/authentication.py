@@ -12,24 +12,24 @@ import struct
 from collections.abc import Callable
 
 from broker.config import PLAIN_LISTENER, ListenerConfig
-from broker.errors import ErrorCode
 from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.request import API_VERSIONS_KEY, ClientConnection, Request
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateResponse
-from broker.protocol._generated.sasl_handshake import SaslHandshakeResponse
-from broker.protocol.api_keys import APIS, ApiKey
-from broker.security.credentials import MECHANISMS, OAUTHBEARER, PLAIN
 from broker.security.mechanism import Identity, LoginError, LoginUnavailableError
 from broker.security.principals import subject_of, user_of
 from broker.security.session import Session
 from broker.serving.broker import Broker
 from broker.serving.mechanisms.table import Mechanisms
 from broker.settings.live import required_mechanisms
-from raft.address import canonical_host, host_of
+from chronik._base.address import canonical_host, host_of
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateResponse
+from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeResponse
+from chronik._kafka.protocol.api_keys import APIS, ApiKey
+from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, PLAIN
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")

@@ -5,17 +5,18 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3
 from broker.metadata.operations.acls import acls_are_enforced, cluster_settings, super_users
 from broker.network.request import ClientConnection
 from broker.network.stats import NetworkStats
-from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource, Rights, Rules
+from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Rights, Rules
 from broker.settings import StaticSettings, format_value
 from broker.settings.broker import ACL_SETTINGS, OPEN_WITHOUT_ACLS
-from raft.address import canonical_host, host_of
+from chronik._base.address import canonical_host, host_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Operation, Resource
 from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_server")

@@ -10,8 +10,8 @@ from broker.io.interpreter import TUNING
 from broker.io.pauses import PAUSES
 from broker.memory import MemoryAccount
 from broker.network.request import Request
-from broker.protocol.message import Message, Structure
 from broker.serving.turns import RankedLock
+from chronik._kafka.protocol.message import Message, Structure
 
 INLINE_BYTES = 8 * 1024
 """Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import DELEGATION_TOKENS
 from broker.metadata.operations.draft import check_level
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
@@ -10,6 +9,7 @@ from broker.network.request import Request
 from broker.security.delegation import SECRET_KEY
 from broker.serving.broker import Broker
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TIMEOUT_MS = 30_000
 PERIOD_MS_MAX = 100 * 365 * 86_400_000

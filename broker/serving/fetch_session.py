@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 
-from broker.errors import ErrorCode
-from broker.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
-from broker.protocol.produce import TopicKey
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
+from chronik._kafka.protocol.produce import TopicKey
 
 FINAL_EPOCH = -1
 INITIAL_EPOCH = 0

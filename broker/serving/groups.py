@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import cast
 
 from broker.coordinator.groups.machine import GroupsMachine
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import GROUP_KINDS
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.draft import check_level
@@ -15,7 +14,8 @@ from broker.network.request import Request
 from broker.serving.routes import Waiting
 from broker.serving.services import Services
 from broker.settings.broker import GROUP_PROTOCOLS
-from raft.address import canonical_host, host_of
+from chronik._base.address import canonical_host, host_of
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 def coordinator(services: Services, group_id: str, may_be_empty: bool = False) -> GroupsMachine:

@@ -7,8 +7,8 @@ leaders. It turns to another broker only when the connection is closed.
 from __future__ import annotations
 
 from broker.network.request import Request
-from broker.protocol._generated.metadata import MetadataRequest
 from broker.serving.broker import Broker
+from chronik._kafka.protocol._generated.metadata import MetadataRequest
 
 
 def is_cut_off(broker: Broker) -> bool:

@@ -15,12 +15,12 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from broker.network.request import Handler, Request
-from broker.protocol.errors import ProtocolError
-from broker.protocol.message import Message, Structure
 from broker.serving.api import ELEMENTS, WHOLE_BYTES, Api, Split
 from broker.serving.codec_thread import INLINE_BYTES, discard, encode_and_discard
 from broker.serving.services import Services
 from broker.serving.turns import turn_of
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.message import Message, Structure
 from wal.entry import Buffer
 from wal.pauses import give_way
 

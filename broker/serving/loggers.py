@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.log_levels import LEVELS, TARGETS, current_levels, set_levels
 from broker.metadata.operations.operations import ConfigOp
 from broker.serving.topic_settings import ConfigSource, DescribedSetting, Origin
 from broker.settings import SettingDefinition, SettingType
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 ROOT = "root"
 _LEVELS = {"TRACE": "trace", "DEBUG": "debug", "INFO": "info", "WARN": "warn", "ERROR": "error", "FATAL": "error", "OFF": "off"}

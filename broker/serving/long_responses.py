@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import TURN, Steps, advance
 from broker.network.dispatcher import Dispatcher
 from broker.network.request import Request
-from broker.protocol.message import Message
 from broker.serving.codec_thread import CodecThread, encode_and_discard
 from broker.serving.turns import RankedLock, turn_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.message import Message
 
 ELEMENT_BYTES = 8
 """Size of a request that takes as much memory, when it is decoded, as one element of a response."""

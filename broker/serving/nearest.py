@@ -7,9 +7,9 @@ from collections.abc import Callable
 from broker.metadata.levels import FOLLOWER_READS
 from broker.network.request import Request
 from broker.partition.api import Partition, ReadResult
-from broker.protocol.fetch import FetchPartition
 from broker.serving.services import Services
 from broker.settings.broker import REPLICA_SELECTOR
+from chronik._kafka.protocol.fetch import FetchPartition
 
 LIBRDKAFKA = frozenset(("librdkafka", "confluent-kafka-python", "confluent-kafka-go", "confluent-kafka-dotnet"))
 """Clients whose version is that of their librdkafka."""

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
-from broker.protocol.message import Message
-from broker.security.acls import CLUSTER_NAME, OPERATIONS, Operation, Resource, Rights
+from broker.security.acls import CLUSTER_NAME, OPERATIONS, Rights
 from broker.serving.authorization import Authorizer
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.security.acls import Operation, Resource
 
 _O = Operation
 _TOPIC, _GROUP, _CLUSTER = Resource.TOPIC, Resource.GROUP, Resource.CLUSTER

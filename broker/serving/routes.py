@@ -7,17 +7,17 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import Steps
 from broker.network.request import REQUEST_BYTES_MAX, Handler, Request, Route
-from broker.protocol.api_keys import APIS
-from broker.protocol.message import Message, Structure
 from broker.serving.api import ANY_SIZE, Api, Body
 from broker.serving.auditing import audited
 from broker.serving.large_requests import SPLIT_BYTES_MAX, LargeRequests
 from broker.serving.long_responses import Build
 from broker.serving.permissions import Access, Finish, Limited
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.message import Message, Structure
 
 LIST_MAX = 5_000
 """A response with more list elements is encoded on a thread. It would take more than 10 ms on the event loop."""

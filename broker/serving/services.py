@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.errors import ErrorCode
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.advertised import ClientHosts, seen_through
@@ -12,8 +11,6 @@ from broker.metadata.image import BrokerImage, TopicImage
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
 from broker.network.request import Request
-from broker.protocol.errors import ProtocolError
-from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
 from broker.serving.authentication import Authentication
 from broker.serving.authorization import Authorizer
 from broker.serving.broker import Broker
@@ -25,7 +22,10 @@ from broker.serving.telemetry.store import ClientMetrics
 from broker.serving.telemetry.subscriptions import Subscriptions
 from broker.serving.throttling import Throttling
 from broker.serving.topic_settings import SettingsView
-from raft.address import canonical_host
+from chronik._base.address import canonical_host
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
 from wal.entry import META_TOPIC, GroupId
 
 ZERO_ID = bytes(16)

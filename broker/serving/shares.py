@@ -6,15 +6,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import Request
-from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint
-from broker.security.acls import Operation, Resource
 from broker.serving.permissions import Access, Limited, Rule
 from broker.serving.services import Services
 from broker.shares.acknowledgements import Batch, read_acknowledgements
 from broker.shares.queues import PartitionQueues
 from broker.shares.sessions import Session
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint
+from chronik._kafka.security.acls import Operation, Resource
 from wal.entry import GroupId
 
 RESPONSE_RECORDS_MAX = 10_000

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from broker.io.audit import TEXT_MAX
-from broker.protocol.message import Structure
+from chronik._kafka.protocol.message import Structure
 
 VALUES_MAX, DEPTH_MAX = 2_000, 8
 HIDDEN, MORE = "[hidden]", "[more]"

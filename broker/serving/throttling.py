@@ -11,20 +11,20 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
-from broker.errors import ErrorCode
 from broker.metadata.operations.controller import TopicResult
 from broker.network.buckets import Buckets
 from broker.network.dispatcher import Dispatcher
 from broker.network.muting import Muting
 from broker.network.request import PRODUCE_KEY, Request
-from broker.protocol.api_keys import ApiKey
-from broker.protocol.message import Message
 from broker.security.acls import ANONYMOUS
-from broker.security.quotas import FETCH, MUTATIONS, NAME_CHARACTERS_MAX, PRODUCE, REQUEST_TIME, Entity, Quota, Quotas, quotas_of
 from broker.serving.address_limits import AddressLimits
 from broker.serving.broker import Broker
 from broker.serving.throttle_time import set_throttle_time
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.api_keys import ApiKey
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.security.quotas import FETCH, MUTATIONS, NAME_CHARACTERS_MAX, PRODUCE, REQUEST_TIME, Entity, Quota, Quotas, quotas_of
 
 log = logging.getLogger("chronik_server")
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.transactions.state import TopicPartition
-from broker.errors import ErrorCode
 from broker.serving.services import Services
+from chronik._kafka.errors import ErrorCode
 
 
 def fenced_code(error: int, version: int, first_version_fenced: int = 2) -> int:

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.settings.broker import BROKER_SETTINGS
 from broker.settings.definition import Choices, Range, SettingDefinition, SettingType, SettingValue, format_value, parse
 from broker.settings.kept import configured_value
 from broker.settings.names import is_for_listeners
 from broker.settings.topic import MAX_MESSAGE_BYTES_LIMIT, ORDINARY_MESSAGE_BYTES, TOPIC_SETTINGS
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class StaticSettings(dict[str, SettingValue]):

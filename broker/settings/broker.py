@@ -5,10 +5,10 @@ A broker setting that determines a topic's default is implemented exactly if the
 
 from __future__ import annotations
 
-from broker.security.credentials import MECHANISMS
 from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Form, Range, SettingDefinition, SettingType, Valid
 from broker.settings.groups import GROUP_BROKER_SETTINGS
 from broker.settings.topic import COMPRESSION_TYPES, NEVER_UNCLEAN, ONE_ENTRY, TIMESTAMP_TYPES
+from chronik._kafka.security.credentials import MECHANISMS
 
 AUTHORIZER, SUPER_USERS, OPEN_WITHOUT_ACLS = ACL_SETTINGS = ("authorizer.class.name", "super.users", "allow.everyone.if.no.acl.found")
 """They are set for all brokers or in the configuration, but not dynamically for one broker."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, cast
 
-from broker.errors import ErrorCode, KafkaError
 from broker.settings.definition import Range, SettingDefinition, SettingType, parse
 from broker.settings.patterns import matcher
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 DEFAULT_INTERVAL_MS = 300_000
 PROGRAM_BYTES_MAX = 64 * 1024

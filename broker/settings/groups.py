@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.settings.consumer_groups import CONSUMER
 from broker.settings.definition import SettingValue, format_value, parse
 from broker.settings.kept import stored_value
 from broker.settings.share_groups import SHARE
 from broker.settings.streams_groups import STREAMS
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 _KINDS = (CONSUMER, SHARE, STREAMS)
 GROUP_SETTINGS = {one.name: one for kind in _KINDS for one in kind.of_groups}

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from broker.config import Issuer
 from broker.security.jaas import read_entry
 from broker.settings.endpoints import items
-from raft.address import is_loopback
+from chronik._base.address import is_loopback
 
 JWKS_URL = "sasl.oauthbearer.jwks.endpoint.url"
 ISSUER = "sasl.oauthbearer.expected.issuer"

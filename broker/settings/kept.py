@@ -8,9 +8,9 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from broker.errors import KafkaError
-from broker.security.credentials import MECHANISMS, OAUTHBEARER, SHA_256, SHA_512
 from broker.settings.definition import SettingDefinition, SettingValue, parse
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, SHA_256, SHA_512
 
 _LOCKING = ("max.connections", "sasl.enabled.mechanisms")
 

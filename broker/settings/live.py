@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from broker.config import ListenerConfig, NodeConfig
-from broker.security.credentials import MECHANISMS, OAUTHBEARER
 from broker.settings import StaticSettings, broker_settings
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
 from broker.settings.endpoints import items
 from broker.settings.kept import stored_value
-from raft.address import join_address
+from chronik._base.address import join_address
+from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER
 
 ALL_BROKERS = -1
 _LOGINS = "sasl.enabled.mechanisms"

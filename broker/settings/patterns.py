@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 EXPRESSION_BYTES_MAX = 4096
 PROGRAM_BYTES_MAX = 1 << 20

@@ -7,7 +7,7 @@ from enum import IntEnum
 from itertools import groupby
 from typing import NamedTuple, Protocol
 
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 _EVENTS = ("skipped", "accepted", "released", "rejected", "renewed")
 

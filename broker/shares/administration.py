@@ -12,12 +12,12 @@ from typing import TypeVar
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.coordinators import Coordinators
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.shares.calls import called_back
 from broker.shares.freshness import Freshness
 from broker.shares.jobs import Position
 from broker.shares.positions import Positions
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 R = TypeVar("R")

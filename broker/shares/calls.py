@@ -9,10 +9,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.links import Links
 from broker.io.timer_wheel import TimerWheel
 from broker.metadata.leaders import NO_LEADER, LeaderTable
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 TIMEOUT_MS = 5_000

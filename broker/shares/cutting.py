@@ -6,9 +6,9 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 
-from broker.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
-from broker.records.builder import seal
-from broker.records.record_scan import record_positions, unsigned
+from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
+from chronik._kafka.records.builder import seal
+from chronik._kafka.records.record_scan import record_positions, unsigned
 from wal.entry import Buffer
 
 

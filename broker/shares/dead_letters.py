@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from functools import partial
 from itertools import islice
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import Controller, sleep
@@ -23,6 +22,7 @@ from broker.shares.freshness import Freshness
 from broker.shares.letters import LETTERS_MAX, Letters, Origin
 from broker.shares.queue import Queue
 from broker.shares.window import Window
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 from wal.troubles import Trouble
 

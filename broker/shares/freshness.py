@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.operations.controller import Controller
+from chronik._kafka.errors import KafkaError
 
 
 class Freshness:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 
 
 class Jobs(msgspec.Struct, frozen=True):

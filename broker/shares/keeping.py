@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from broker.errors import KafkaError
 from broker.io.tasks import Tasks
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.freshness import Freshness
+from chronik._kafka.errors import KafkaError
 from wal.entry import GroupId
 from wal.troubles import Trouble
 

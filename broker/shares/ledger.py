@@ -15,11 +15,11 @@ from heapq import heappop, heappush
 from operator import itemgetter
 from typing import NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
 from broker.shares.acknowledgements import Acknowledgement, Verdict
 from broker.shares.settings import ShareSettings
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from broker.partition.config import TopicConfig
 from broker.partition.runs import Run
-from broker.records.batch import HEADER_BYTES
-from broker.records.builder import build_batch
-from broker.records.reader import Record, RecordError, read_batch
 from broker.shares.ledger import Cause
 from broker.shares.window import Window
+from chronik._kafka.dead_letters import HEADER_PREFIX
+from chronik._kafka.records.batch import HEADER_BYTES
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, RecordError, read_batch
 
-HEADER_PREFIX = "__dlq.errors."
 LETTERS_MAX = 2_000
 RECORD_OVERHEAD_BYTES = 50
 BATCH_BYTES_MAX = 3 << 20

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import SLOW, Partition, ReadResult
 from broker.partition.runs import Run
-from broker.records.batch import HEADER_BYTES
-from broker.records.compression import CompressionError, decompress
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.cutting import OpenBatch
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.window import BATCHES_MAX, Window
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import HEADER_BYTES
+from chronik._kafka.records.compression import CompressionError, decompress
 from wal.entry import Buffer
 
 READ_BYTES_MIN, READ_BYTES_MAX = 16 << 10, 1 << 20

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from broker.errors import KafkaError
 from broker.partition.partition import Partition
 from broker.shares.calls import Call, Peers, called_back
 from broker.shares.jobs import Jobs, Position
 from broker.shares.table import QueueTable
+from chronik._kafka.errors import KafkaError
 from wal.entry import GroupId
 
 PARTITIONS_PER_CALL = 200

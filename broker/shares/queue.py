@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.timer_wheel import Slot
 from broker.partition.partition import Partition
 from broker.partition.runs import Run
@@ -20,6 +19,7 @@ from broker.shares.ledger import Ledger
 from broker.shares.loading import Loader
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TICK_MS = 250
 IDLE_MS = 2_000

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress, ShareCommand
@@ -12,6 +11,7 @@ from broker.partition.waiters import FetchWaiters
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.queue import Queue
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 GROUPS_MAX = 200
 UNPAGED_RUNS_MAX = 100_000

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from broker.coordinator.groups.share.member import check_ids
-from broker.errors import ErrorCode, KafkaError
 from broker.network.request import ClientConnection
 from broker.settings import int_setting
 from broker.shares.context import ShareContext
 from broker.shares.table import QueueTable
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 OPEN, CLOSE = 0, -1

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.coordinators import Coordinators
-from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
@@ -22,6 +21,7 @@ from broker.shares.calls import Call, Peers, called_back
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.freshness import Freshness
 from broker.shares.queues import PartitionQueues
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 RETRY_MS = 200

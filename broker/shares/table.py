@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import LOOK, Steps
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.queue import Queue
 from broker.shares.queues import PartitionQueues
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 SWEEP_MS = 2_000

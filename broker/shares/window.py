@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 from broker.partition.api import ReadResult
 from broker.partition.runs import Run
-from broker.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
-from broker.records.builder import rebuilt
-from broker.records.compression import CompressionError
-from broker.records.reader import RecordError, read_batch
 from broker.shares.cutting import OpenBatch
 from broker.shares.holds import HOLD_HEADER, held_until_ms
+from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import rebuilt
+from chronik._kafka.records.compression import CompressionError
+from chronik._kafka.records.reader import RecordError, read_batch
 from wal.entry import Buffer
 
 BATCHES_MAX = 2_000

@@ -14,8 +14,8 @@ from broker.partition.tier_state import Span, TierState
 from broker.tiering.expiry import expired_offset, orphans
 from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records, parse_name
 from broker.tiering.store import Store
+from chronik._base.errors import check
 from wal.entry import Entry
-from wal.errors import check
 
 OBJECT_BYTES = 16 << 20
 ENTRY_BYTES = 400

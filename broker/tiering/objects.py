@@ -12,8 +12,8 @@ from crc32c import crc32c
 from broker.partition.reading import Cursors, gather
 from broker.partition.tier_state import Block, Span
 from broker.partition.transactions import AbortedIndex
-from broker.records.contents import timed_batches
 from broker.remote.bucket import BucketError
+from chronik._kafka.records.contents import timed_batches
 from wal.entry import Buffer, Entry, EntryKind
 
 BLOCK_BYTES = 1 << 20

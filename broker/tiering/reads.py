@@ -7,15 +7,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
-from broker.errors import ErrorCode
 from broker.io.tasks import Tasks
 from broker.partition.api import SLOW
 from broker.partition.lookup import Answer, Found, Newest, Wanted, search
 from broker.partition.tier_state import Block, Blocks, Span, TierState
-from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from broker.remote.bucket import BucketError
 from broker.tiering.objects import unpack_block
 from broker.tiering.store import Store
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from raft.api import Clock
 from wal.troubles import Trouble, Troubles
 

@@ -47,8 +47,8 @@ def add_client(
 
 
 def _run(work: Callable[..., list[str]], directory: str, *arguments: object) -> None:
+    from chronik._kafka.client.values.path import read_path
     from cli.exits import Exit, StartError
-    from client.values.path import read_path
 
     try:
         folder = read_path(directory)

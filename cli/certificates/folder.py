@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.io.pem import read_pem
+from chronik._kafka.client.values.text import quoted
 from cli.certificates.authority import NAME_BYTES_MAX, Pair, for_client, for_node, new_authority, read_authority
-from client.values.text import quoted
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _HOST = re.compile(r"(\*\.)?[a-z0-9_][a-z0-9_-]*(\.[a-z0-9_-]+)*")

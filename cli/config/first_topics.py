@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from broker.errors import KafkaError
 from broker.metadata.topic_names import check_topic_name
+from chronik._kafka.client.values.text import bare, quoted
+from chronik._kafka.errors import KafkaError
 from cli.config.settings import Settings
-from client.values.text import bare, quoted
 
 _TOPICS, _SEPARATOR = "create.topics", "create.topics.separator"
 _TOPIC = re.compile(r"([^:]+):([1-9][0-9]{0,8}):([1-9][0-9]{0,3})(?::(compact|delete|compact,delete|delete,compact)?)?")

@@ -14,12 +14,12 @@ from pathlib import Path
 import msgspec
 
 from broker.config import NodeConfig
+from chronik._base.address import join_address
+from chronik._kafka.client.values.text import read_text_file
 from cli.config.loading import load
 from cli.config.resolve import node_config
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_file
-from client.values.text import read_text_file
-from raft.address import join_address
 
 _PREFIX = "CHRONIK_RESOLVED_"
 _OF_SUPERVISOR = ("cluster.node_id", "kafka_setup", "workers.", "broker.rack")

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.settings.endpoints import items
+from chronik._kafka.client.values.path import read_path
 from cli.config.settings import Settings
-from client.values.path import read_path
 from wal.filesystem import RealFileSystem, write_durably
 
 _IMAGE_VOLUMES = {"/var/lib/kafka/data": ("/var/lib/kafka",), "/bitnami/kafka/data": ("/bitnami/kafka", "/bitnami")}

@@ -16,14 +16,14 @@ from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.peers import HOST_CHECK, protection_between_nodes
+from chronik._base.address import join_address
+from chronik._kafka.client.values.address import read_address
+from chronik._kafka.client.values.text import quoted
 from cli.config.first_topics import first_topics
 from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.logins import JaasFile
 from cli.config.settings import Settings, cluster_enabled
-from client.values.address import read_address
-from client.values.text import quoted
-from raft.address import join_address
 
 _VOTERS, _BOOTSTRAP = "controller.quorum.voters", "controller.quorum.bootstrap.servers"
 _AUTHORIZERS = (

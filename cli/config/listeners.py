@@ -11,9 +11,9 @@ from broker.config import ListenerConfig, TlsConfig
 from broker.io.key_stores import check_not_jceks
 from broker.settings.endpoints import parse_endpoints, protocol_of
 from broker.settings.listeners import build_listeners, is_listener_setting
+from chronik._base.address import is_loopback, is_wildcard
 from cli.config.logins import JaasFile, read_for_issuer, read_issuer, take_short_form
 from cli.config.settings import Settings
-from raft.address import is_loopback, is_wildcard
 
 _LOGINS = "sasl.enabled.mechanisms"
 _KAFKA_VARIABLE = "environment KAFKA_"

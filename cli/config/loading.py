@@ -14,6 +14,10 @@ from typing import Any
 from broker.config import (
     Kind,
 )
+from chronik._kafka.client.values.address import read_address
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.secret import read_token
+from chronik._kafka.client.values.text import bare
 from cli.config.checks import check_relations
 from cli.config.kafka_settings import protection_warnings, setting_warnings
 from cli.config.kafka_setup import derive_keys
@@ -24,10 +28,6 @@ from cli.config.logins import JaasFile
 from cli.config.resolve import data_dir, default_data_dir
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_environment, take_file
-from client.values.address import read_address
-from client.values.path import read_path
-from client.values.secret import read_token
-from client.values.text import bare
 
 
 def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:

@@ -21,16 +21,16 @@ from broker.config import (
     TlsConfig,
 )
 from broker.io.audit import STANDARD_OUTPUT
-from broker.security.credentials import OAUTHBEARER
+from chronik._base import address
+from chronik._base.address import is_loopback, is_wildcard
+from chronik._kafka.client.values.address import Address, read_address
+from chronik._kafka.client.values.text import quoted
+from chronik._kafka.security.credentials import OAUTHBEARER
 from cli.config.first_topics import first_topics
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.listeners import short_form_tls
 from cli.config.settings import Settings, cluster_enabled
 from cli.config.sources import DEFAULT_FILE
-from client.values.address import Address, read_address
-from client.values.text import quoted
-from raft import address
-from raft.address import is_loopback, is_wildcard
 
 KAFKA_RULES = "ssl.principal.mapping.rules"
 SYSTEM_DATA_DIR = Path("/var/lib/chronik/data")

@@ -10,13 +10,13 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from broker.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.values.lines import read_lines
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.secret import read_secret, read_token
+from chronik._kafka.client.values.text import bare
+from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
 from cli.ctl.exits import reading, usage
-from client.login import Access, Login
-from client.values.lines import read_lines
-from client.values.path import read_path
-from client.values.secret import read_secret, read_token
-from client.values.text import bare
 from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"

@@ -10,7 +10,7 @@ from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
 
 if TYPE_CHECKING:
-    from broker.security.acls import Acl
+    from chronik._kafka.security.acls import Acl
 
 app = typer.Typer(help="Manage ACLs: who may do what.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -39,8 +39,8 @@ def list_acls(
     group: Annotated[str | None, typer.Option("--group", help="Only those that act on this group.")] = None,
 ) -> Answer:
     """List ACLs."""
-    from broker.security.acls import AclFilter, Operation, Pattern, Permission, Resource
-    from client import acls
+    from chronik._kafka.client import acls
+    from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 
     if topic is not None and group is not None:
         raise usage("give --topic or --group, not both")
@@ -72,7 +72,7 @@ def add(
 
     For example: kraft-ctl acl add ann --consumer --topic orders --group billing
     """
-    from client import acls
+    from chronik._kafka.client import acls
 
     names = _names(topic, group, transactional_id, cluster, tokens_of)
     wanted = _acls(principal, names, prefix, operation, {"producer": producer, "consumer": consumer}, deny, host)
@@ -100,8 +100,8 @@ def remove(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
     """Remove ACLs: repeat the flags that added them, or use --all."""
-    from broker.security.acls import AclFilter, Operation, Pattern, Permission, Resource
-    from client import acls
+    from chronik._kafka.client import acls
+    from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 
     names = _names(topic, group, transactional_id, cluster, tokens_of)
     if everything:
@@ -136,7 +136,7 @@ def _acls(
     principal: str, names: dict[str, list[str] | None], prefix: bool, operations: list[str] | None, roles: dict[str, bool], deny: bool, host: str
 ) -> list[Acl]:
     """The ACLs that the flags mean. `names`: by type of resource. Raises CommandError."""
-    from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+    from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
     chosen = {kind: found for kind, found in names.items() if found}
     wanted = _of_roles(chosen, roles) if any(roles.values()) else []
@@ -161,7 +161,7 @@ def _acls(
 
 
 def _operation(name: str) -> str:
-    from broker.security.acls import Operation
+    from chronik._kafka.security.acls import Operation
 
     code = name.upper().replace("-", "_")
     known = [one.name for one in Operation if one is not Operation.ANY]

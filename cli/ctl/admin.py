@@ -14,9 +14,9 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, NamedTuple
 
 from admin_api import local_token
+from chronik._kafka.client.values.secret import read_token
 from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
-from client.values.secret import read_token
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""

@@ -28,8 +28,8 @@ def bench(
 
     Sends one request at a time and waits for its acknowledgement by all in-sync replicas. This shows the latency, not the maximum throughput.
     """
-    from broker.records.reader import Record
-    from client.producer import Producer
+    from chronik._kafka.client.producer import Producer
+    from chronik._kafka.records.reader import Record
 
     times = []
     with session.kafka() as client:

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from broker.io.key_stores import read_store
 from broker.metadata.mirrors import SourceAccess
 from broker.security.jaas import read_entry
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.text import read_text_file
 from cli.properties import parse_properties
-from client.values.path import read_path
-from client.values.text import read_text_file
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._kafka.client.values.text import bare
 from cli.ctl.contexts import addresses_of, with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
 from cli.output import discard_output
 from cli.terminal import escapes_of, shown
-from client.values.text import bare
 
 if TYPE_CHECKING:
+    from chronik._kafka.client.client import Client
+    from chronik._kafka.client.login import Access
     from cli.ctl.admin import Admin
     from cli.ctl.registry import Registry
-    from client.client import Client
-    from client.login import Access
 
 LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
 """The nodes of `chronik-server dev`; the first one alone is the default port of any broker."""
@@ -42,7 +42,7 @@ def _seconds(text: str | float) -> float:
     try:
         seconds = float(text)
     except ValueError:
-        from client.values.duration import read_duration_ms
+        from chronik._kafka.client.values.duration import read_duration_ms
 
         try:
             seconds = read_duration_ms(str(text), 1000) / 1000
@@ -138,7 +138,7 @@ class Session:
 
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
-        from client.client import Client
+        from chronik._kafka.client.client import Client
 
         servers = addresses_of(self._servers, "servers")
         access = self.access()

@@ -34,11 +34,11 @@ def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
             return []
         with session_of({**flags, "timeout_s": TIMEOUT_S}).kafka() as client:
             if kind == "topic":
-                from client.topics import list_topics
+                from chronik._kafka.client.topics import list_topics
 
                 rows = list_topics(client, internal=incomplete.startswith("_"))
             else:
-                from client.groups import all_groups
+                from chronik._kafka.client.groups import all_groups
 
                 rows, _ = all_groups(client)
         return [name for row in rows if (name := str(row[kind])).startswith(incomplete)]

@@ -27,7 +27,7 @@ def show(
 ) -> Answer:
     """Show the changed settings of a topic, broker or group."""
     _check_kind(kind)
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         rows = [row for row in topics.settings(client, kind, name) if every or row["changed"]]
@@ -41,7 +41,7 @@ def set_config(
     """Change settings. All of them are changed, or none."""
     _check_kind(kind)
     new = pairs(settings, "setting")
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         topics.change_settings(client, kind, name, new)
@@ -54,7 +54,7 @@ def unset_config(
 ) -> Answer:
     """Put settings back to their defaults."""
     _check_kind(kind)
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         topics.change_settings(client, kind, name, {}, settings)

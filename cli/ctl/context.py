@@ -7,11 +7,11 @@ from typing import Annotated
 
 import typer
 
+from chronik._kafka.client.values.path import read_path
 from cli.ctl.command import LOCAL, Answer, Session, command, usage
 from cli.ctl.contexts import FIELDS, Contexts, addresses_of
 from cli.ctl.exits import reading
 from cli.ctl.output import table
-from client.values.path import read_path
 
 COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
 
@@ -37,7 +37,7 @@ def set_context(
 
     An empty value removes what was stored.
     """
-    from client.values.secret import read_token
+    from chronik._kafka.client.values.secret import read_token
 
     contexts = Contexts()
     for key, text in (("servers", servers), ("admin", admin), ("registry", registry)):

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from chronik._kafka.client.values.address import Address, read_addresses, split_list
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.text import bare, quoted, read_text_file
 from cli.ctl.exits import CommandError, Exit, reading, usage
-from client.values.address import Address, read_addresses, split_list
-from client.values.path import read_path
-from client.values.text import bare, quoted, read_text_file
 
 FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert", "registry", "client_file")
 """Names of the common flags that a context can hold."""

@@ -19,9 +19,9 @@ from cli.ctl.output import counted, yaml_lines
 from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
+    from chronik._kafka.client.consumer import Found, Reader
     from cli.ctl.records import Line, LineParser
     from cli.ctl.schema_records import Decoder
-    from client.consumer import Found, Reader
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False, autocompletion=complete.topics)]
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -59,8 +59,8 @@ def produce(
     """
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
+    from chronik._kafka.client.producer import Producer
     from cli.ctl.records import LineParser, partition_for
-    from client.producer import Producer
 
     @cache
     def warn(text: str) -> None:
@@ -100,8 +100,8 @@ def produce(
 
 
 def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
-    from client.values.lines import read_lines
-    from client.values.path import read_path
+    from chronik._kafka.client.values.lines import read_lines
+    from chronik._kafka.client.values.path import read_path
 
     with reading("file of records"):
         paths = [None if str(one) == "-" and not one.exists() else read_path(str(one)) for one in files or ()]
@@ -140,7 +140,7 @@ def consume(
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:
         raise usage(f"--show does not know '{unknown[0]}'; its fields are {', '.join(FIELDS)}")
-    from client.consumer import Reader
+    from chronik._kafka.client.consumer import Reader
 
     decoder = None
     if decode:
@@ -152,8 +152,8 @@ def consume(
         reader = Reader(client, topic, partition or numbers)
         offsets = reader.first if from_offset is None else dict.fromkeys(reader.first, from_offset)
         if from_time is not None:
+            from chronik._kafka.client.offsets import offsets_from_time
             from cli.ctl.times import local_now, parse_time
-            from client.offsets import offsets_from_time
 
             places = [(topic, number) for number in reader.first]
             offsets = {number: offset for (_, number), offset in offsets_from_time(client, places, parse_time(from_time, local_now())).items()}
@@ -178,9 +178,9 @@ def _print(
     found: Iterator[list[Found]], output_format: str, fields: list[str], count: int | None, partitions: int, decoder: Decoder | None = None
 ) -> None:
     """Print records as they arrive: JSON as one line for each, YAML as items of one list."""
+    from chronik._kafka.client.exact_json import dumps
+    from chronik._kafka.client.json_records import to_json
     from cli.ctl.records import to_line
-    from client.exact_json import dumps
-    from client.json_records import to_json
 
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()
     for records in found:

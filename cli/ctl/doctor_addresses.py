@@ -9,16 +9,16 @@ from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from broker.protocol.errors import ProtocolError
+from chronik._base.address import host_of, is_loopback, is_wildcard, join_address
+from chronik._kafka.client.connection import Connection, UnsupportedApiError
+from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.login import Access
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.protocol.errors import ProtocolError
 from cli.ctl.exits import CommandError
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
-from client.connection import Connection, UnsupportedApiError
-from client.errors import RefusedError, UnreachableError
-from client.login import Access
-from raft.address import host_of, is_loopback, is_wildcard, join_address
 
 CHECK = "advertised"
 CONNECTIONS_MAX = 16

@@ -33,7 +33,7 @@ def usage(text: str) -> CommandError:
 
 @contextmanager
 def reading(source: str) -> Iterator[None]:
-    """Report the ValueError of a reader of `client.values` as a mistake in `source`: a flag, variable or file."""
+    """Report the ValueError of a reader of `chronik._kafka.client.values` as a mistake in `source`: a flag, variable or file."""
     try:
         yield
     except ValueError as error:
@@ -53,11 +53,11 @@ def explain(error: Exception) -> CommandError | None:
 
         if isinstance(error, RegistryError):
             return CommandError(_REGISTRY_EXITS.get(error.status, Exit.FAILED), str(error))
-    if "client.errors" not in sys.modules:
+    if "chronik._kafka.client.errors" not in sys.modules:
         return None  # the client was not used, and is slow to import
-    from broker.protocol.errors import ProtocolError
-    from client.connection import UnsupportedApiError
-    from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+    from chronik._kafka.client.connection import UnsupportedApiError
+    from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+    from chronik._kafka.protocol.errors import ProtocolError
 
     if isinstance(error, UnreachableError):
         return CommandError(Exit.UNREACHABLE, str(error))

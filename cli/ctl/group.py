@@ -13,8 +13,8 @@ from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
 if TYPE_CHECKING:
-    from client.client import Client
-    from client.offsets import Place
+    from chronik._kafka.client.client import Client
+    from chronik._kafka.client.offsets import Place
 
 app = typer.Typer(help="Manage consumer groups and offsets.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -43,7 +43,7 @@ RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_of
 @command(app, "list", (WATCH, *KAFKA))
 def list_groups(session: Session) -> Answer:
     """List all groups."""
-    from client import groups
+    from chronik._kafka.client import groups
 
     with session.kafka() as client:
         rows, silent = groups.all_groups(client)
@@ -58,7 +58,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     BEHIND is the age of the oldest unread record. For STATUS see `kraft-ctl lag --help`. Both need the admin API of a Chronik cluster.
     """
-    from client import groups
+    from chronik._kafka.client import groups
 
     with session.kafka() as client:
         row = groups.describe(client, name)
@@ -122,7 +122,7 @@ def reset(
     given = [(way, value) for way, value in ways.items() if value is not None]
     if len(given) != 1:
         raise usage("choose one of --to-earliest, --to-latest, --to-time, --to-offset and --by")
-    from client import groups
+    from chronik._kafka.client import groups
 
     with session.kafka() as client:
         current, state = _current(client, name, topic)
@@ -141,8 +141,8 @@ def reset(
 
 def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[Place, int | None], str]:
     """(committed offsets of the chosen partitions, state of the group)."""
-    from client import groups
-    from client.errors import RefusedError
+    from chronik._kafka.client import groups
+    from chronik._kafka.client.errors import RefusedError
 
     try:
         described = groups.describe(client, name)
@@ -167,8 +167,8 @@ def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[
 
 
 def _new_offsets(client: Client, current: dict[Place, int | None], way: str, value: Any) -> dict[Place, int]:
+    from chronik._kafka.client import groups
     from cli.ctl.times import local_now, parse_time
-    from client import groups
 
     number = parse_time(value, local_now()) if way == "time" else value
     try:
@@ -185,7 +185,7 @@ def resend(
 
     They become new records, for every reader of those topics. The group NAME.resent remembers which letters were sent.
     """
-    from client import resending, topics
+    from chronik._kafka.client import resending, topics
 
     setting = "errors.deadletterqueue.topic.name"
     with session.kafka() as client:
@@ -206,7 +206,7 @@ def delete(session: Session, name: Name, yes: Annotated[bool, typer.Option("--ye
 
     Its consumers must be stopped.
     """
-    from client import groups
+    from chronik._kafka.client import groups
 
     with session.kafka() as client:
         session.confirm(f"Delete group {name} with its offsets?", yes)

@@ -11,6 +11,11 @@ from urllib.parse import urlencode
 import msgspec
 
 from broker.metadata.mirrors import NOTHING_SELECTED, SourceAccess, selects
+from chronik._base.address import join_address
+from chronik._kafka.client.values.address import read_addresses
+from chronik._kafka.client.values.duration import read_duration_ms
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.size import read_size
 from cli.ctl.admin import Admin
 from cli.ctl.client_properties import read_access
 from cli.ctl.command import Answer, CommandError, Exit, Session, usage
@@ -18,11 +23,6 @@ from cli.ctl.exits import reading
 from cli.ctl.output import cell, counted, table
 from cli.progress import progress_bar
 from cli.sizes import size_text
-from client.values.address import read_addresses
-from client.values.duration import read_duration_ms
-from client.values.path import read_path
-from client.values.size import read_size
-from raft.address import join_address
 
 Json = Mapping[str, Any]
 CHECK_S = 20

@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 from typing import Any
 
+from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.text import read_text_file
 from cli.ctl.exits import reading
-from client.values.path import read_path
-from client.values.text import read_text_file
 
 MOVES_MAX = 5_000
 """In one request, which may have a megabyte."""

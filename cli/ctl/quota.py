@@ -10,7 +10,7 @@ from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
 
 if TYPE_CHECKING:
-    from broker.security.quotas import Entity, Quotas
+    from chronik._kafka.security.quotas import Entity, Quotas
 
 app = typer.Typer(help="Manage quotas: how much each client may use.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -25,7 +25,7 @@ IpFlag = Annotated[str | None, typer.Option("--for-ip", help="An IP address; '*'
 @command(app, "list")
 def list_quotas(session: Session, for_user: UserFlag = None, for_client: ClientFlag = None, for_ip: IpFlag = None) -> Answer:
     """List quotas: all, or those that are set for the given names."""
-    from client import quotas
+    from chronik._kafka.client import quotas
 
     wanted = set(_entity(for_user, for_client, for_ip, required=False))
     with session.kafka() as client:
@@ -46,7 +46,7 @@ def set_quotas(
 
     For example: kraft-ctl quota set producer_byte_rate=10MiB --for-user ann
     """
-    from client import quotas
+    from chronik._kafka.client import quotas
 
     entity, wanted = _entity(for_user, for_client, for_ip), dict(map(_value, values))
     with session.kafka() as client:
@@ -63,7 +63,7 @@ def unset(
     for_ip: IpFlag = None,
 ) -> Answer:
     """Remove quotas: repeat the flags that set them."""
-    from client import quotas
+    from chronik._kafka.client import quotas
 
     entity, wanted = _entity(for_user, for_client, for_ip), set(map(_name, names))
     with session.kafka() as client:
@@ -75,7 +75,7 @@ def unset(
 
 
 def _entity(user: str | None, client_id: str | None, ip: str | None, required: bool = True) -> Entity:
-    from broker.security.quotas import CLIENT_ID, IP, USER, entity_of
+    from chronik._kafka.security.quotas import CLIENT_ID, IP, USER, entity_of
 
     names = {USER: user, CLIENT_ID: client_id, IP: ip}
     entity = entity_of((kind, None if name == DEFAULT else name) for kind, name in names.items() if name is not None)
@@ -85,7 +85,7 @@ def _entity(user: str | None, client_id: str | None, ip: str | None, required: b
 
 
 def _name(name: str) -> str:
-    from broker.security.quotas import ALL_QUOTAS
+    from chronik._kafka.security.quotas import ALL_QUOTAS
 
     if name not in ALL_QUOTAS:
         raise usage(f"there is no quota {name!r}; known are {', '.join(ALL_QUOTAS)}")
@@ -93,8 +93,8 @@ def _name(name: str) -> str:
 
 
 def _value(text: str) -> tuple[str, float]:
-    from broker.security.quotas import FETCH, PRODUCE
-    from client.values.size import read_size
+    from chronik._kafka.client.values.size import read_size
+    from chronik._kafka.security.quotas import FETCH, PRODUCE
 
     name, _, value = text.partition("=")
     is_size = _name(name) in (PRODUCE, FETCH)
@@ -105,7 +105,7 @@ def _value(text: str) -> tuple[str, float]:
 
 
 def _answer(quotas: Quotas, *heading: str) -> Answer:
-    from broker.security.quotas import ENTITY_TYPES
+    from chronik._kafka.security.quotas import ENTITY_TYPES
 
     rows = []
     for entity in sorted(quotas, key=lambda entity: [(kind, name or "") for kind, name in reversed(entity)]):

@@ -7,12 +7,12 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from broker.records.reader import Record
+from chronik._kafka.client import exact_json
+from chronik._kafka.client.json_records import KNOWN_FIELDS, VALUE_FIELDS, from_json
+from chronik._kafka.client.values.text import quoted
+from chronik._kafka.records.reader import Record
 from cli.ctl.exits import usage
 from cli.ctl.times import show_time
-from client import exact_json
-from client.json_records import KNOWN_FIELDS, VALUE_FIELDS, from_json
-from client.values.text import quoted
 
 SCHEMA_FIELDS = frozenset({"key_schema_id", "key_message", "value_schema_id", "value_message"})
 """Added by `consume --decode`."""

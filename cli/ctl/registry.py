@@ -12,10 +12,10 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from chronik._kafka.client.login import Access
+from chronik._kafka.client.values.address import Address
 from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit
-from client.login import Access
-from client.values.address import Address
 from gateway.registry.errors import RegistryError
 from gateway.registry.formats.parsing import Parser
 from gateway.registry.schema import LATEST, Schema, without_nulls

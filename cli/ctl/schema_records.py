@@ -6,11 +6,11 @@ import re
 import sys
 from typing import Any
 
-from broker.records.reader import Record
+from chronik._kafka.client import exact_json
+from chronik._kafka.client.json_records import to_json
+from chronik._kafka.records.reader import Record
 from cli.ctl.registry import Registry
 from cli.terminal import shown
-from client import exact_json
-from client.json_records import to_json
 from gateway.registry.codec import Codec, Decoded
 from gateway.registry.errors import DataError
 from gateway.registry.schema import LATEST

@@ -9,7 +9,7 @@ from cli.ctl.exits import usage
 
 def parse_time(text: str, now: datetime) -> int:
     """`read_moment_ms` for a command. Raises CommandError."""
-    from client.values.moment import read_moment_ms
+    from chronik._kafka.client.values.moment import read_moment_ms
 
     try:
         return read_moment_ms(text, now)

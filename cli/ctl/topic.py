@@ -45,7 +45,7 @@ def list_topics(
     if deleted:
         rows = session.admin().get("/admin/topics/deleted")
         return Answer(rows, table(rows, DELETED) if rows else ["no topic can be restored"])
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         rows = topics.list_topics(client, internal)
@@ -58,7 +58,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     Groups are those with committed offsets of the topic, with their lag.
     """
-    from client import groups, topics
+    from chronik._kafka.client import groups, topics
 
     with session.kafka() as client:
         topic = client.topic(name)
@@ -90,8 +90,8 @@ def create(
     """Create a topic. Returns when its partitions have leaders."""
     settings = pairs(config, "--config")
     from broker.metadata.planning.redundancy import SAFE_REPLICAS
+    from chronik._kafka.client import topics
     from cli.ctl import redundancy
-    from client import topics
 
     with session.kafka() as client:
         row = topics.create(client, name, partitions or -1, replicas or -1, settings)
@@ -112,7 +112,7 @@ def alter(
     settings = pairs(config, "--config")
     if partitions is None and not settings and not unset:
         raise usage("nothing to change; use --partitions, --config or --unset")
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         client.topic(name)
@@ -135,7 +135,7 @@ def delete(
 
     `topic list --deleted` shows which ones can be restored, and for how long.
     """
-    from client import topics
+    from chronik._kafka.client import topics
 
     with session.kafka() as client:
         for name in names:

@@ -87,7 +87,7 @@ def _send(session: Session, name: str, replace: bool, password: str = "") -> Any
     import secrets
     from base64 import b64encode
 
-    from broker.security.credentials import HASHES, SALT_BYTES, new_credential
+    from chronik._kafka.security.credentials import HASHES, SALT_BYTES, new_credential
     from cli.ctl.access import new_password
 
     password = password or new_password(name)

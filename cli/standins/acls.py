@@ -6,9 +6,10 @@ from argparse import Namespace
 from collections.abc import Iterator
 from itertools import groupby, product
 
-from broker.security.acls import CLUSTER_NAME, EVERYTHING, Acl, AclFilter, Operation, Pattern, Permission, Resource
+from broker.security.acls import CLUSTER_NAME, EVERYTHING
+from chronik._kafka.client import acls
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from cli.standins.options import Options, connect
-from client import acls
 
 _OPERATIONS = {one.name.replace("_", ""): one for one in Operation if one != Operation.ANY}
 _PRODUCER = {

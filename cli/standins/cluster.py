@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 
-from broker.protocol._generated import describe_quorum
-from broker.protocol.api_keys import APIS
+from chronik._kafka.client.errors import UnreachableError, check
+from chronik._kafka.protocol._generated import describe_quorum
+from chronik._kafka.protocol.api_keys import APIS
 from cli.standins.options import Options, connect, numbers
-from client.errors import UnreachableError, check
 
 
 def api_versions(name: str, arguments: list[str]) -> None:
@@ -59,7 +59,7 @@ def quorum(name: str, arguments: list[str]) -> None:
 
 
 def consumer_groups(name: str, arguments: list[str]) -> None:
-    from client import groups
+    from chronik._kafka.client import groups
 
     options = Options(name).for_client()
     options.actions("--list", "--describe")

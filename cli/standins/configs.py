@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 
-from broker.security.credentials import ITERATIONS, SHA_256, SHA_512
+from chronik._kafka.client import topics, users
+from chronik._kafka.client.client import Client
+from chronik._kafka.security.credentials import ITERATIONS, SHA_256, SHA_512
 from cli.standins.options import Options, connect, pairs
-from client import topics, users
-from client.client import Client
 
 _KINDS = {"topics": "topic", "brokers": "broker", "groups": "group", "users": "user"}
 

@@ -8,16 +8,16 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from broker.records.reader import Record
+from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.consumer import Fetcher, Found
+from chronik._kafka.client.errors import check
+from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.producer import Producer
+from chronik._kafka.committed import committed_records
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.records.reader import Record
 from cli.standins.options import Options, connect, pairs
-from client.client import TOPIC_NAMES_VERSION, Client
-from client.committed import committed_records
-from client.consumer import Fetcher, Found
-from client.errors import check
-from client.offsets import EARLIEST, LATEST, list_offsets
-from client.producer import Producer
 
 _READER = {"parse.key": "false", "key.separator": "\t", "null.marker": ""}
 _FORMATTER = {"print.key": "false", "print.value": "true", "print.partition": "false", "print.offset": "false", "key.separator": "\t"}

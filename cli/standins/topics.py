@@ -6,12 +6,12 @@ import base64
 import re
 from argparse import Namespace
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.metadata import MetadataResponseTopic
+from chronik._kafka.client import topics
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from cli.standins.options import Options, connect, numbers, pairs
-from client import topics
-from client.client import Client
-from client.errors import RefusedError
 
 
 def run(name: str, arguments: list[str]) -> None:

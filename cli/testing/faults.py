@@ -17,9 +17,9 @@ from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.request import Handler, Request
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated.metadata import MetadataResponse
-from broker.protocol._generated.produce import ProduceRequest
-from broker.protocol.message import Message
+from chronik._kafka.protocol._generated.metadata import MetadataResponse
+from chronik._kafka.protocol._generated.produce import ProduceRequest
+from chronik._kafka.protocol.message import Message
 from cli.testing.kafka_client import CLIENT_ID
 
 POLL_S = 0.002

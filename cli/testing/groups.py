@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from broker.errors import ErrorCode
+from chronik._kafka.client import groups, topics
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.errors import ErrorCode
 from cli.testing.clusters import Cluster, ClusterError
-from client import groups, topics
-from client.client import Client
-from client.errors import RefusedError, UnreachableError
 
 
 @contextmanager

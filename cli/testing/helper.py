@@ -21,9 +21,9 @@ from pathlib import Path
 from shutil import rmtree
 from typing import Any, NoReturn
 
-from broker.errors import ErrorCode
-from broker.protocol.api_keys import APIS
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.records.reader import Record
 from cli.config import ConfigError, nearest
 from cli.exits import Exit
 from cli.testing.clusters import READY_S, Cluster, ClusterError, Node, UnknownTopicError

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from client.connection import Connection
+from chronik._kafka.client.connection import Connection
 
 CLIENT_ID = b"chronik.testing"
 """Injected faults skip requests with this client id, so that a test can read its records without using up its faults."""

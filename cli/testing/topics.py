@@ -7,17 +7,17 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import metadata, produce
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.client import errors, groups, topics
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.consumer import Reader
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check, code_name
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import metadata, produce
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
 from cli.testing.kafka_client import KafkaClient
-from client import errors, groups, topics
-from client.client import Client
-from client.connection import Connection
-from client.consumer import Reader
-from client.errors import RefusedError, UnreachableError, check, code_name
 
 SECONDS = 10.0
 PAUSE_S = 0.01

@@ -11,9 +11,9 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from admin_api.answers import error
-from broker.records.reader import RecordError
-from client.connection import UnsupportedApiError
-from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from chronik._kafka.records.reader import RecordError
 from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, topics
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError

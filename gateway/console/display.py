@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel
 
-from broker.records.reader import Record
-from client import exact_json
+from chronik._kafka.client import exact_json
+from chronik._kafka.records.reader import Record
 from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of
 from gateway.console.visit import Int, Visit

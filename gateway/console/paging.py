@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any, NamedTuple
 
-from broker.records.reader import Record
-from client.committed import OBJECT_BYTES, size_in_memory
+from chronik._kafka.committed import OBJECT_BYTES, size_in_memory
+from chronik._kafka.records.reader import Record
 from gateway.console.reading import Ranges
 from gateway.console.sieve import Skipped
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 
-from broker.errors import ErrorCode
-from broker.records.reader import OpenBatch, Record
-from client.client import Client
-from client.committed import committed_batches
-from client.consumer import Fetcher
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.committed import committed_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import OpenBatch, Record
 from gateway.console.sieve import Sieve, Skipped, sift
 from gateway.node import Refused
 

@@ -6,8 +6,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from broker.records.reader import OpenBatch, Record, RecordError
-from broker.records.record_scan import record_positions, unsigned
+from chronik._kafka.records.reader import OpenBatch, Record, RecordError
+from chronik._kafka.records.record_scan import record_positions, unsigned
 from gateway.live.filters import Clue
 
 _TO_ASCII = {"k": "\N{KELVIN SIGN}", "i": "\N{LATIN CAPITAL LETTER I WITH DOT ABOVE}"}

@@ -13,7 +13,8 @@ import msgspec
 from fastapi import Depends, Request, Response
 from pydantic import Field
 
-from broker.security.acls import CLUSTER_NAME, Operation, Resource
+from broker.security.acls import CLUSTER_NAME
+from chronik._kafka.security.acls import Operation, Resource
 from gateway.node import Caller, Node, Refused
 
 NODES_AT_A_TIME = 16

@@ -8,11 +8,11 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from broker.errors import ErrorCode
-from broker.security.credentials import PLAIN, SHA_256, SHA_512
-from client.client import Client, parse_servers
-from client.errors import RefusedError, UnreachableError
-from client.login import Access, Login
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512
 from wal.system import tls_context
 
 MECHANISMS = (SHA_512, SHA_256, PLAIN)

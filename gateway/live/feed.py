@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from broker.errors import ErrorCode
-from broker.records.reader import Record
-from client.client import Client
-from client.committed import committed_records, size_in_memory
-from client.consumer import READ_COMMITTED, Fetcher
-from client.json_records import to_json
-from client.offsets import EARLIEST, LATEST, Place, list_offsets, offsets_from_time
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.consumer import READ_COMMITTED, Fetcher
+from chronik._kafka.client.json_records import to_json
+from chronik._kafka.client.offsets import EARLIEST, LATEST, Place, list_offsets, offsets_from_time
+from chronik._kafka.committed import committed_records, size_in_memory
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import Record
 from gateway.live.filters import Matches
 
 WAIT_MS = 2_000

@@ -13,8 +13,8 @@ from typing import Any, Literal, NamedTuple
 
 import re2
 
-from broker.records.reader import Record
-from client import exact_json
+from chronik._kafka.client import exact_json
+from chronik._kafka.records.reader import Record
 
 CONDITIONS_MAX, CHARACTERS_MAX = 20, 2_000
 EXPRESSION_BYTES_MAX = 1 << 20

@@ -11,15 +11,15 @@ from concurrent.futures import Executor
 from datetime import datetime
 from typing import Any
 
-from broker.records.reader import RecordError
-from client import exact_json
-from client.client import Client
-from client.connection import UnsupportedApiError
-from client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
-from client.json_records import from_json
-from client.offsets import Place
-from client.producer import Producer
-from client.values.moment import read_moment_ms
+from chronik._kafka.client import exact_json
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from chronik._kafka.client.json_records import from_json
+from chronik._kafka.client.offsets import Place
+from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.values.moment import read_moment_ms
+from chronik._kafka.records.reader import RecordError
 from gateway.live.brokers import MECHANISMS, Brokers
 from gateway.live.feed import BEGINNING, NOW, Feed, Message, Subscription
 from gateway.live.filters import parse_filter

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from broker.records.record_scan import unsigned
+from chronik._kafka.records.record_scan import unsigned
 from gateway.registry.errors import DataError
 from gateway.registry.schema import PROTOBUF
 

@@ -12,7 +12,7 @@ from functools import cache
 
 from broker.io import audit
 from broker.metadata.levels import RELEASE_0_3, not_finalized_text
-from broker.security.acls import Operation, Resource
+from chronik._kafka.security.acls import Operation, Resource
 from gateway.node import Caller, Node
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.registration import Candidate

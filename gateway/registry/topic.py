@@ -9,21 +9,21 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
-from broker.errors import ErrorCode
 from broker.partition.producers import CONDITIONAL_IDS
-from broker.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
-from client import topics
-from client.client import TOPIC_NAMES_VERSION, Client
-from client.committed import committed_records
-from client.connection import Connection
-from client.consumer import READ_COMMITTED
-from client.errors import RefusedError, UnreachableError, check
-from client.offsets import EARLIEST, list_offsets
+from chronik._kafka.client import topics
+from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.consumer import READ_COMMITTED
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.client.offsets import EARLIEST, list_offsets
+from chronik._kafka.committed import committed_records
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.state import Change
 

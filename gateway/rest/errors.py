@@ -8,8 +8,8 @@ from aiokafka import errors as kafka
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 
-from broker.errors import ErrorCode
-from client.errors import DENIED, RETRIABLE, RefusedError, UnreachableError
+from chronik._kafka.client.errors import DENIED, RETRIABLE, RefusedError, UnreachableError
+from chronik._kafka.errors import ErrorCode
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
 

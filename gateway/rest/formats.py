@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from broker.security.acls import Operation
-from client import exact_json
+from chronik._kafka.client import exact_json
+from chronik._kafka.security.acls import Operation
 from gateway.node import Caller, Node
 from gateway.registry.app import store_of
 from gateway.registry.codec import Codec

@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from client import offsets, topics
-from client.client import Client
+from chronik._kafka.client import offsets, topics
+from chronik._kafka.client.client import Client
 from gateway.rest.bodies import PLAIN, V2, answer
 from gateway.rest.errors import Code, RestError
 

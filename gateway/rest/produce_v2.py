@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.registry.errors import DataError
 from gateway.rest.bodies import Int32, answer, format_of, parse, read
 from gateway.rest.errors import Code, RestError

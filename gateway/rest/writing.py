@@ -9,12 +9,12 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
-from broker.records.reader import Record
-from client.client import TOPIC_NAMES_VERSION, Client
-from client.errors import RefusedError, UnreachableError, check
-from client.producer import Producer, murmur2
+from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.client.producer import Producer, murmur2
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
+from chronik._kafka.records.reader import Record
 from gateway.node import Caller, Node
 from gateway.rest.errors import Code, RestError, translate
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from chronik._base.errors import InvariantError
 from raft.core.log_view import last_index_within_term
 from raft.core.message import Message, MessageType
 from raft.core.state import CoreState
 from wal.entry import Entry, range_entry
-from wal.errors import InvariantError
 
 APPEND_RESPONSE = MessageType.APPEND_RESPONSE
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from crc32c import crc32c
 
+from chronik._base.errors import InvariantError, check
 from raft.core.log_view import last_index_within_term
 from raft.core.membership import Membership, encode
 from raft.core.message import Message, MessageType
@@ -22,7 +23,6 @@ from raft.core.reconfiguration import next_configuration, why_no_change_now, why
 from raft.core.replica_id import node_of
 from raft.core.state import LEADER, CoreState, ReadRequest, SnapshotRequest
 from wal.entry import Entry, EntryKind
-from wal.errors import InvariantError, check
 
 APPEND = MessageType.APPEND
 NO_ENTRIES: tuple[Entry, ...] = ()

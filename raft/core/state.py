@@ -10,11 +10,11 @@ from collections.abc import Collection
 from enum import IntEnum
 from typing import NamedTuple
 
+from chronik._base.errors import InvariantError, check
 from raft.core.log_view import LogView
 from raft.core.membership import Membership, decode
 from raft.core.message import Message, MessageType
 from raft.core.progress import REPLICATE, Progress
-from wal.errors import InvariantError, check
 
 VOTE_RESPONSE = MessageType.VOTE_RESPONSE
 

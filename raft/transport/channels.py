@@ -7,7 +7,7 @@ import ssl
 
 import grpc
 
-from raft.address import split_address
+from chronik._base.address import split_address
 from raft.transport.options import NetworkConfig, UnreachableError, channel_options
 
 

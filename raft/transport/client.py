@@ -14,7 +14,7 @@ from typing import Any
 
 import grpc
 
-from raft.address import split_address
+from chronik._base.address import split_address
 from raft.api import Lane
 from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from raft.address import is_wildcard, split_address
+from chronik._base.address import is_wildcard, split_address
 from raft.transport.options import HANDSHAKE_TIMEOUT_MS, NetworkConfig
 
 logger = logging.getLogger("chronik_raft")

@@ -16,7 +16,7 @@ from typing import Any
 
 import grpc
 
-from raft.address import split_address
+from chronik._base.address import split_address
 from raft.api import Lane, NetworkHandler
 from raft.transport.calls import CallClient, CallServer, Method
 from raft.transport.client import PeerLink

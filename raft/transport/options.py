@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from raft.address import AddressError
+from chronik._base.address import AddressError
 from raft.api import Lane
 
 MESSAGE_SIZE_MAX_BYTES = 81 << 20

@@ -9,12 +9,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from chronik._base.errors import DataDirectoryError
 from raft.api import Lane, NetworkHandler
 from raft.core.cluster_id import is_recovery_of
 from raft.core.replica_id import NODE_ID_MAX
 from raft.transport.session import Receive, Session
 from raft.wire import NodeIdentity
-from wal.errors import DataDirectoryError
 
 logger = logging.getLogger("chronik_raft")
 

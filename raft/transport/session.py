@@ -13,11 +13,11 @@ from typing import Any
 
 import grpc
 
+from chronik._base.errors import check
 from raft.api import Lane
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES
 from raft.wire import WireError
 from wal.entry import Buffer
-from wal.errors import check
 
 logger = logging.getLogger("chronik_raft")
 

@@ -18,13 +18,13 @@ from typing import Any, Protocol, TypeVar
 import grpc
 from crc32c import crc32c
 
+from chronik._base.errors import DiskFullError, InvariantError, WalError
 from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES, SNAPSHOT_METHOD, NetworkConfig, UnreachableError, same_bytes
 from raft.transport.protobuf import parse, raft_classes
 from raft.transport.registry import Registry
 from wal.entry import GroupId
-from wal.errors import DiskFullError, InvariantError, WalError
 
 logger = logging.getLogger("chronik_raft")
 

@@ -15,14 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.client.wire import Connection, find_coordinator, greet
-from broker.errors import ErrorCode
-from broker.protocol._generated.offset_commit import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from broker.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse
+from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse
 from tests.chaos.retention import growth, memory_bytes
 from tests.integration.support import disk_bytes, make_topic
 from tests.processes import ProcessCluster, wait_until

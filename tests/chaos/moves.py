@@ -29,8 +29,8 @@ from kafka.admin import KafkaAdminClient
 from kafka.errors import ReassignmentInProgressError
 
 from broker.metadata.operations.operations import UnregisterBroker
-from broker.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
 from tests.integration.support import ADMIN, QUIET

@@ -25,8 +25,8 @@ from random import Random
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.protocol._generated import list_offsets
-from client.connection import Connection
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.protocol._generated import list_offsets
 from tests.chaos import namespaces
 from tests.chaos.history import check
 from tests.chaos.namespaces import CLIENT, Cuts

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from zlib import crc32
 
-from broker.records.reader import read_batches
+from chronik._kafka.records.reader import read_batches
 from wal.filesystem import RealFileSystem
 from wal.tools.contents import Place, Span, read_contents
 

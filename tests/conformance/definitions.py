@@ -5,9 +5,9 @@ import re
 from zipfile import ZipFile
 
 from broker.node.apis import SERVED_APIS
-from broker.node.apis_page import REASONS
-from broker.protocol.generator import catalogue, kafka_json
-from broker.protocol.generator.schema import layout_of
+from tools.apis_page import REASONS
+from tools.codec import catalogue, kafka_json
+from tools.codec.schema import layout_of
 
 
 def shape(layout):

@@ -10,7 +10,7 @@ from threading import Thread
 import httpx
 import yaml
 
-from raft.address import join_address
+from chronik._base.address import join_address
 from tests.chaos import namespaces
 from tests.containers.engine import Container, run
 

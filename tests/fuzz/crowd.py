@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from random import Random
 from typing import Final
 
-from broker.protocol._generated.metadata import MetadataRequest
+from chronik._kafka.protocol._generated.metadata import MetadataRequest
 from tests.fuzz.typed import Typed
 
 PAUSE_SECONDS: Final = 1.0

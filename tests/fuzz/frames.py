@@ -6,9 +6,9 @@ import struct
 from collections.abc import Callable
 from random import Random
 
-from broker.protocol.api_keys import APIS
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.property.test_malformed_frames import SYNC, example
 
 TLS_HELLO = bytes.fromhex("16030100f5010000f10303") + bytes(240)

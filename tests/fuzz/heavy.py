@@ -9,13 +9,13 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchTopic
-from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic
-from broker.protocol._generated.offset_commit import OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchTopic
+from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic
+from chronik._kafka.protocol._generated.offset_commit import OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.fuzz.typed import Typed
 from tests.wire import Wire
 

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from broker.io.machine import BUDGET_BYTES_MIN
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.fuzz.crowd import crowd
 from tests.fuzz.heavy import LARGE, RECOMPRESSED, attack_heavily
 from tests.fuzz.honest import PARTITIONS, Honest

@@ -21,10 +21,10 @@ from typing import Any
 
 from broker.network.request import REQUEST_BYTES_MAX as UNSPLIT_BYTES_MAX
 from broker.node.apis import SERVED_APIS
-from broker.protocol.errors import EncodeError
-from broker.protocol.message import Structure
 from broker.serving.api import WHOLE_BYTES
 from broker.serving.large_requests import LARGE_BYTES, SPLIT_BYTES_MAX
+from chronik._kafka.protocol.errors import EncodeError
+from chronik._kafka.protocol.message import Structure
 from tests.fuzz.hostile import ENVIRONMENT
 from tests.fuzz.typed import SERVED, Typed, harmless, typed
 from tests.fuzz.values import STABLE, Known

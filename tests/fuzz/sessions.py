@@ -14,11 +14,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from random import Random
 from typing import Final
 
-from broker.protocol._generated.fetch import FetchResponse
-from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupResponse
-from broker.protocol.api_keys import APIS
-from broker.protocol.errors import ProtocolError
+from chronik._kafka.protocol._generated.fetch import FetchResponse
+from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupResponse
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.errors import ProtocolError
 from tests.fuzz.typed import SERVED, Typed, typed
 from tests.fuzz.values import GROUPS, TRANSACTIONS, Known
 

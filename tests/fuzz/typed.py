@@ -13,11 +13,11 @@ from random import Random
 from typing import Any, Final
 
 from broker.node.apis import SERVED_APIS
-from broker.protocol.api_keys import APIS
-from broker.protocol.generator import catalogue
-from broker.protocol.generator.schema import FieldLayout, MessageSchema, StructLayout, layout_of, snake
-from broker.protocol.message import Message
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.message import Message
 from tests.fuzz.values import BITS, STRINGS, Context, Known, scalar
+from tools.codec import catalogue
+from tools.codec.schema import FieldLayout, MessageSchema, StructLayout, layout_of, snake
 
 CLIENT_ID: Final = b"fuzz"
 SERVED: Final[dict[int, tuple[int, int]]] = {api.key: api.versions for api in SERVED_APIS.values()}
@@ -69,7 +69,7 @@ def typed(rng: Random, known: Known, key: int, wildness: float) -> Typed:
 
 
 def _struct(context: Context, message: str, of: StructLayout) -> Any:
-    module = importlib.import_module(f"broker.protocol._generated.{snake(message.removesuffix('Request'))}")
+    module = importlib.import_module(f"chronik._kafka.protocol._generated.{snake(message.removesuffix('Request'))}")
     values = {item.field.name: _value(context, message, of, item) for item in of.fields}
     made = getattr(module, message + of.schema.name, None) or getattr(module, of.schema.name)
     return made(**values)

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
-from broker.protocol.generator.schema import FieldLayout
-from broker.records.batch import HEADER, HEADER_BYTES
-from broker.records.builder import build_batch, seal
-from broker.records.reader import Record
+from chronik._kafka.records.batch import HEADER, HEADER_BYTES
+from chronik._kafka.records.builder import build_batch, seal
+from chronik._kafka.records.reader import Record
+from tools.codec.schema import FieldLayout
 
 HONEST: Final = "honest"
 """Topic and group of the well-behaved client."""

@@ -14,8 +14,8 @@ from typing import Any
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ElectionType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.protocol._generated import alter_partition_reassignments as moves
-from broker.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse
+from chronik._kafka.protocol._generated import alter_partition_reassignments as moves
+from chronik._kafka.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 

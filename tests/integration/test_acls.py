@@ -25,13 +25,13 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from broker.security.acls import AclFilter, Operation, Pattern, Permission, Resource
+from chronik._kafka.client import acls
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.login import Login
+from chronik._kafka.client.topics import ALL_BROKERS, change_settings
+from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 from chronik.testing import Cluster
 from cli.ctl.app import app
-from client import acls
-from client.client import Client, parse_servers
-from client.login import Login
-from client.topics import ALL_BROKERS, change_settings
 from tests.integration.test_live import ask, feed, receive
 from tests.integration.test_security import PASSWORD, kraft_ctl, wait_same
 from tests.processes import ProcessCluster

@@ -2,9 +2,9 @@
 
 import time
 
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from client.connection import Connection
-from client.login import Access, Login
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster
 

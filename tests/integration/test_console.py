@@ -12,12 +12,12 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
-from broker.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
-from broker.records.reader import Record
-from client import groups, topics
-from client.client import Client, parse_servers
-from client.consumer import Reader
-from client.producer import Producer
+from chronik._kafka.client import groups, topics
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.consumer import Reader
+from chronik._kafka.client.producer import Producer
+from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
+from chronik._kafka.records.reader import Record
 from tests.integration.console import MARKS, opened
 from tests.integration.support import wait_applied
 from tests.processes import ProcessCluster, wait_until

@@ -5,13 +5,13 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
-from broker.records.reader import Record
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.client import acls, groups, topics, users
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.producer import Producer
+from chronik._kafka.records.reader import Record
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from cli.certificates import folder
-from client import acls, groups, topics, users
-from client.client import Client, parse_servers
-from client.login import Access, Login
-from client.producer import Producer
 from tests.integration.console import MARKS, opened
 from tests.processes import ProcessCluster, wait_until
 

@@ -3,8 +3,8 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from client import groups
-from client.client import Client, parse_servers
+from chronik._kafka.client import groups
+from chronik._kafka.client.client import Client, parse_servers
 from tests.processes import ROOT
 
 

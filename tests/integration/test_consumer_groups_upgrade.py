@@ -5,9 +5,9 @@ from contextlib import ExitStack
 import pytest
 
 import chronik
-from broker.errors import ErrorCode
-from broker.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
-from client.errors import RefusedError, check
+from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from tests.conformance.consumer_groups import SETTINGS, Application
 from tests.integration.test_moving import ctl
 from tests.integration.test_two_versions import older_version

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import create_topics, elect_leaders
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import create_topics, elect_leaders
 from tests.integration.support import reassign, wait_known
 from tests.processes import ProcessCluster
 from tests.wire import Wire

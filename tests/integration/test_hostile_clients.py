@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from broker.protocol._generated import fetch, list_offsets, produce
-from broker.protocol.api_keys import APIS
-from broker.protocol.message import Message
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol._generated import fetch, list_offsets, produce
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.integration.support import make_topic
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire

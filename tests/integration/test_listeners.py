@@ -11,12 +11,12 @@ import kafka
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from broker.security.jaas import PLAIN_MODULE
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from cli.config.sources import own_variable
-from client.connection import Connection
-from client.errors import RefusedError
-from client.login import Access, Login
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
 from tests.integration.test_security import kraft_ctl
 from tests.processes import ProcessCluster, free_ports

@@ -6,10 +6,10 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from broker.security.quotas import entity_of
+from chronik._kafka.client import quotas
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.security.quotas import entity_of
 from cli.ctl.app import app
-from client import quotas
-from client.client import Client, parse_servers
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.conformance.mirror import chronik
 from tests.conformance.moving_page import run_page

@@ -16,12 +16,12 @@ import pytest
 from confluent_kafka import Producer
 from typer.testing import CliRunner
 
-from broker.records.reader import Record
+from chronik._kafka.client import groups, producer, share_groups, topics
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.offsets import list_offsets
+from chronik._kafka.records.reader import Record
 from cli.ctl.app import app
-from client import groups, producer, share_groups, topics
-from client.client import Client, parse_servers
-from client.errors import RefusedError
-from client.offsets import list_offsets
 from tests.conformance.mirror import PATIENCE_S, chronik, kill_and_start, read_all
 from tests.processes import wait_until
 

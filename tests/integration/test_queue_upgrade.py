@@ -9,9 +9,9 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 from typer.testing import CliRunner
 
 import chronik
+from chronik._kafka.client import share_groups, topics
+from chronik._kafka.client.client import Client, parse_servers
 from cli.ctl.app import app
-from client import share_groups, topics
-from client.client import Client, parse_servers
 from tests.integration.support import make_topic, producer_of
 from tests.integration.test_moving import FEW_COORDINATORS, ctl, in_sync
 from tests.integration.test_two_versions import older_version

@@ -9,10 +9,10 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 
 from benchmarks.ports import free_base
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik.testing import Cluster
 from cli.certificates import folder
-from client.client import Client, parse_servers
 from tests.integration.test_schema_registry import ctl
 from tests.processes import ProcessCluster
 from tests.unit.registry.harness import record, text

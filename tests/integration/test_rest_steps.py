@@ -5,11 +5,11 @@ import random
 import httpx
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.produce import ProduceResponse
-from broker.records.reader import Record
-from client.client import Client, parse_servers
-from client.connection import Connection
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection import Connection
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.produce import ProduceResponse
+from chronik._kafka.records.reader import Record
 from gateway.node import ITSELF
 from gateway.rest.writing import Writer
 from tests.integration.test_rest_proxy import produce, typed

@@ -22,11 +22,11 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
+from chronik._kafka.client import users
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.topics import ALL_BROKERS, change_settings
 from chronik.testing import Cluster
-from client import users
-from client.client import Client, parse_servers
-from client.login import Access, Login
-from client.topics import ALL_BROKERS, change_settings
 from tests.integration.test_live import ask, feed
 from tests.processes import ProcessCluster, wait_until
 

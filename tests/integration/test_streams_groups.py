@@ -5,10 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from broker.protocol._generated.streams_group_heartbeat import Endpoint, StreamsGroupHeartbeatResponse
-from client import groups
-from client.client import Client, parse_servers
-from client.errors import check
+from chronik._kafka.client import groups
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.errors import check
+from chronik._kafka.protocol._generated.streams_group_heartbeat import Endpoint, StreamsGroupHeartbeatResponse
 from tests.processes import ROOT, wait_until
 from tests.unit.coordinator.topologies import heartbeat_request, part, topology
 

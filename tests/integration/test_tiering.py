@@ -15,8 +15,8 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 import chronik
 from broker.partition.partition import EARLIEST_LOCAL
 from broker.remote.bucket import open_bucket
-from client.client import Client, parse_servers
-from client.offsets import list_offsets
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.offsets import list_offsets
 from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of, reassign
 from tests.integration.test_bucket import minio  # noqa: F401
 from tests.integration.test_mirror import ctl

@@ -14,9 +14,9 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.coordinator.runtime.partitioning import partition_for
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.integration.support import rewind_targets, settle_leaders
 from tests.processes import ProcessCluster, wait_until
 
@@ -497,8 +497,8 @@ def fill(cluster: ProcessCluster, topic: str, count: int, partitions: int) -> No
 
 def test_admin_sees_transactions(cluster: ProcessCluster, admin: AdminClient) -> None:
     """DescribeTransactions, ListTransactions, DescribeProducers with kafka-python's admin client, or as raw requests where it lacks them."""
-    from broker.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
-    from broker.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse
+    from chronik._kafka.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
+    from chronik._kafka.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse
 
     topic, name = make_topic(admin, "described"), "described-1"
     settle_leaders(cluster)
@@ -520,10 +520,10 @@ def test_admin_sees_transactions(cluster: ProcessCluster, admin: AdminClient) ->
 
 def test_transaction_version_2_on_the_wire(cluster: ProcessCluster, admin: AdminClient) -> None:
     """KIP-890 like Java clients: no AddPartitionsToTxn, a new epoch after each transaction, TxnOffsetCommit adds the offsets' partition."""
-    from broker.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
-    from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-    from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-    from broker.protocol._generated.txn_offset_commit import (
+    from chronik._kafka.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
+    from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+    from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+    from chronik._kafka.protocol._generated.txn_offset_commit import (
         TxnOffsetCommitRequest,
         TxnOffsetCommitRequestPartition,
         TxnOffsetCommitRequestTopic,

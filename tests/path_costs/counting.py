@@ -20,7 +20,8 @@ from types import CodeType, FrameType, ModuleType
 from typing import Any
 
 ROOT = Path(__file__).parent.parent.parent
-PACKAGES = ("wal", "raft", "broker")
+PACKAGES = ("wal.", "raft.", "broker.", "chronik._base.", "chronik._kafka.")
+"""Prefixes of the counted modules. The packages themselves are empty."""
 INLINED_LATER = frozenset(("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>"))
 """These are calls in some versions of Python, but not in others."""
 
@@ -31,7 +32,7 @@ def place_of(file: str) -> str:
         path = Path(file).relative_to(ROOT).as_posix()
     except ValueError:
         return ""
-    return path if path.partition("/")[0] in PACKAGES else ""
+    return path if path.replace("/", ".").startswith(PACKAGES) else ""
 
 
 class CallCounter:
@@ -149,7 +150,7 @@ class _Loader(importlib.machinery.SourceFileLoader):
 
 class _Finder(importlib.abc.MetaPathFinder):
     def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> importlib.machinery.ModuleSpec | None:
-        if fullname.partition(".")[0] not in PACKAGES:
+        if not fullname.startswith(PACKAGES):
             return None
         spec = importlib.machinery.PathFinder.find_spec(fullname, path)
         if spec is None or spec.origin is None or not place_of(spec.origin) or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
@@ -161,7 +162,7 @@ class _Finder(importlib.abc.MetaPathFinder):
 
 def count_copies() -> Ledger:
     """Install the counters, before anything of the packages is imported."""
-    if any(name.partition(".")[0] in PACKAGES and "." in name for name in sys.modules):  # the packages themselves are empty
+    if any(name.startswith(PACKAGES) for name in sys.modules):
         raise RuntimeError("copies are counted only in modules that are imported afterwards; a package is imported already")
     ledger = Ledger()
     setattr(builtins, MADE, ledger.made)

@@ -15,7 +15,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import ReadCache
-from broker.records.batch import max_timestamp
+from chronik._kafka.records.batch import max_timestamp
 from raft.api import Lane
 from raft.core.membership import encode, simple
 from raft.driver import Driver, DriverSettings

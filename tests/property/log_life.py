@@ -8,14 +8,14 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.api import ReadResult
 from broker.partition.config import TopicConfig
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker
-from broker.records.reader import Record
 from broker.replicas.retention import Retention
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker
+from chronik._kafka.records.reader import Record
 from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
 from tests.simulation.files import PowerCut, SimFileSystem

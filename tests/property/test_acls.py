@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.security.acls import OPERATIONS as POSSIBLE
-from broker.security.acls import Acl, AclFilter, AclKey, Operation, Pattern, Permission, Resource, Rights, Rules, select
+from broker.security.acls import AclKey, Rights, Rules, select
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "*"])
 RESOURCES = st.sampled_from([Resource.TOPIC, Resource.GROUP])

@@ -15,16 +15,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.cleaning.compaction import Compaction, Plan
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.partition.producer_entry import ProducerEntry
 from broker.partition.state import ExpireProducers, encode_command
-from broker.records.batch import CODEC_MASK, CONTROL_BIT, CRC_START, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker, markers_of, read_marker
-from broker.records.reader import Record, read_batch
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, CRC_START, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, markers_of, read_marker
+from chronik._kafka.records.reader import Record, read_batch
 from raft.api import Proposal
 from tests.unit.partition.fakes import Replica
 from wal.entry import Buffer, Entry, EntryKind

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.records import GroupKey, decode_group, decode_key
-from broker.errors import ErrorCode
-from broker.records.reader import read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import read_batches
 from tests.strict import strict_coordinators
 from tests.unit.coordinator.support import Answer, Groups
 

@@ -16,11 +16,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import broker.handlers
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol.api_keys import APIS
-from broker.protocol.generator.schema import snake
-from broker.protocol.message import Message
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.message import Message
 from tests.unit.handlers.fakes import Client, World, batch, decode_answer
+from tools.codec.schema import snake
 
 SYNC = [0, 1, 2, 3, 18, 23, 32, 60]
 """APIs that respond without an event loop. The handlers of all others are tasks; for those, only decoding is tested."""
@@ -32,7 +32,7 @@ def module_of(key: int) -> str:
 
 
 def request_type(key: int) -> type[Message]:
-    module = importlib.import_module(f"broker.protocol._generated.{module_of(key)}")
+    module = importlib.import_module(f"chronik._kafka.protocol._generated.{module_of(key)}")
     return next(found for name, found in vars(module).items() if name == f"{APIS[key].name}Request")  # type: ignore[no-any-return]
 
 

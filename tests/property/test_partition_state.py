@@ -5,14 +5,14 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.state import ExpireProducers, LogStart, encode_command
 from broker.partition.transactions import AbortedIndex, TransactionIndex
-from broker.records.batch import MAX_SEQUENCE, TRANSACTIONAL_BIT, stored_batches
-from broker.records.builder import build_batch
-from broker.records.control import Marker
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import MAX_SEQUENCE, TRANSACTIONAL_BIT, stored_batches
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker
+from chronik._kafka.records.reader import Record, read_batches
 from raft.api import Proposal
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
-from broker.security.acls import EVERYBODY, EVERYTHING, Acl, Operation, Pattern, Permission, Resource
+from broker.security.acls import EVERYBODY, EVERYTHING
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.fuzz.typed import SERVED, Typed, typed
 from tests.fuzz.values import GROUPS, INTERNAL, SCRATCH, STABLE, Known
 from tests.unit.handlers.fakes import Client

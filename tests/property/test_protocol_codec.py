@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.protocol.api_table import SERVED
-from broker.protocol.errors import ProtocolError
-from broker.protocol.generator import kafka_json
+from chronik._kafka.protocol.api_table import SERVED
+from chronik._kafka.protocol.errors import ProtocolError
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
@@ -29,6 +28,7 @@ from tests.unit.protocol.oracles import (
     random_tree,
     to_ours,
 )
+from tools.codec import kafka_json
 
 ALL = cases([*SERVED, *NEXT_KEYS, *KIO_KEYS])
 SERVED_CASES = cases(SERVED)
@@ -176,8 +176,8 @@ def test_memory_is_in_proportion_to_the_request():
 
 
 def test_size_limit_of_messages_without_records():
-    from broker.protocol._generated.metadata import MetadataRequest
-    from broker.protocol.message import MAX_BYTES_WITHOUT_RECORDS
+    from chronik._kafka.protocol._generated.metadata import MetadataRequest
+    from chronik._kafka.protocol.message import MAX_BYTES_WITHOUT_RECORDS
 
     with pytest.raises(ProtocolError, match="larger than"):
         MetadataRequest.decode(bytes(MAX_BYTES_WITHOUT_RECORDS + 1), 0, 1)
@@ -185,7 +185,7 @@ def test_size_limit_of_messages_without_records():
 
 
 def test_longest_possible_array():
-    from broker.protocol._generated.create_topics import CreateTopicsRequest
+    from chronik._kafka.protocol._generated.create_topics import CreateTopicsRequest
 
     topic = b"\x01" + struct.pack(">ih", 1, 1) + b"\x01\x01\x00"
     count = 5000

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.errors import KafkaError
-from broker.records import contents
-from broker.records.batch import HEADER_BYTES, check_batches, max_timestamp, stamp, stored_batches
-from broker.records.builder import build_batch, seal
-from broker.records.reader import Record, RecordError, read_batch, read_batches
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records import contents
+from chronik._kafka.records.batch import HEADER_BYTES, check_batches, max_timestamp, stamp, stored_batches
+from chronik._kafka.records.builder import build_batch, seal
+from chronik._kafka.records.reader import Record, RecordError, read_batch, read_batches
 from tests.unit.partition.preparation import prepared
 
 LIMIT = 1 << 20

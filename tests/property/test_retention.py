@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.partition.config import TopicConfig
-from broker.records.reader import read_batches
 from broker.replicas.retention import ROUND_MS, Retention
+from chronik._kafka.records.reader import read_batches
 from tests.unit.replicas.test_cleaning import GROUP, Node
 from tests.unit.wal.helpers import settle
 

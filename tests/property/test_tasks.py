@@ -5,11 +5,11 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.errors import ErrorCode
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import BeginMoves, CancelTask, ConfirmRemovals, EndTask, LimitTask, StartTask, UnregisterBroker
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import DECOMMISSION, DONE, FAILED, REBALANCE, REPLACE, RESTART, RUNNING, progress_of
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import Replica
 from tests.unit.metadata.test_tasks import TOPIC, cluster, register, settle
 

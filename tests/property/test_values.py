@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from client.values.address import Address, read_address, read_addresses
-from client.values.duration import read_duration_ms
-from client.values.path import expand_path, read_path
-from client.values.secret import read_secret, read_token
-from client.values.size import read_size
-from client.values.text import decode_text, read_text_file
+from chronik._kafka.client.values.address import Address, read_address, read_addresses
+from chronik._kafka.client.values.duration import read_duration_ms
+from chronik._kafka.client.values.path import expand_path, read_path
+from chronik._kafka.client.values.secret import read_secret, read_token
+from chronik._kafka.client.values.size import read_size
+from chronik._kafka.client.values.text import decode_text, read_text_file
 
 seeded = settings(derandomize=True, max_examples=60)
 wrappers = st.sampled_from(["{}", " {} ", "{}\r", "{}\r\n", '"{}"', "'{}'\r", "\ufeff{}", "{}\u00a0"])

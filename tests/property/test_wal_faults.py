@@ -9,12 +9,12 @@ from random import Random
 import pytest
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
 from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import Entry, EntryKind, GroupId, group_id
-from wal.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
 from wal.journal.recovery import scan_file
 from wal.logs.store import WalStore
 from wal.segments.segment import segment_name

@@ -13,10 +13,10 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from chronik._base.errors import TemporaryError
 from tests.memory_filesystem import MemoryFileSystem
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
-from wal.errors import TemporaryError
 from wal.logs.early import EarlyWrites, Withdrawal
 from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES, WalSettings

@@ -10,12 +10,12 @@ from crc32c import crc32c
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from chronik._base.errors import InvariantError
 from raft import wire
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
 from raft.wire import Batch, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
 from wal.entry import RANGE_BYTES, Entry, EntryKind, GroupId, group_id
-from wal.errors import InvariantError
 
 number = st.integers(0, 2**63 - 1)
 small = st.integers(0, 2**32 - 1)

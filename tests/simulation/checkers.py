@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple, NoReturn
 
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.invariants import Broken
 
 Place = tuple[str, int]

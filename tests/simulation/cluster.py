@@ -14,6 +14,7 @@ from crc32c import crc32c
 
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
+from chronik._base.errors import DamageError, WalError, check
 from raft.core.core import Role
 from raft.core.message import Message
 from raft.core.replica_id import node_of, replica_of
@@ -32,7 +33,6 @@ from tests.simulation.workload import REPLICATION, Replication, Workload
 from tests.simulation.world import SimNetwork
 from tests.strict import strict_coordinators
 from wal.entry import META_GROUP, META_TOPIC, Entry, GroupId
-from wal.errors import DamageError, WalError, check
 from wal.segments import rewriting
 from wal.segments.segment import SegmentReader, read_entries, read_start_state, segment_name
 from wal.settings import BLOCK_BYTES

@@ -9,8 +9,8 @@ from broker.coordinator.groups.members import JoinRequest, Protocol
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.groups.rebalance import SyncRequest
 from broker.coordinator.groups.records import StoredOffset
-from broker.errors import ErrorCode
-from client.group_members import _assigned
+from chronik._kafka.client.group_members import _assigned
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.clients import RETRY_US, Client, Refused, Rest
 from tests.simulation.coordinating import PLAIN_PARTITIONS, PLAIN_TOPIC
 from tests.simulation.members import JOIN_TIMEOUT_US, Membership

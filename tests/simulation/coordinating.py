@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.coordinator.transactions.state import IDLE
-from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.partition.api import ReadResult
 from broker.partition.partition import LATEST
-from broker.records.batch import CONTROL_BIT, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT, stored_batches
-from broker.records.control import markers_of
-from broker.records.reader import read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import CONTROL_BIT, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT, stored_batches
+from chronik._kafka.records.control import markers_of
+from chronik._kafka.records.reader import read_batches
 from tests.simulation.checkers import (
     ExactlyOnce,
     Fencing,

@@ -19,12 +19,12 @@ from broker.coordinator.transactions.markers import MarkerReceiver
 from broker.coordinator.transactions.service import TransactionService
 from broker.coordinator.transactions.state import DECIDED, IDLE
 from broker.coordinator.transactions.wire import decode_markers, encode_markers
-from broker.errors import ErrorCode, KafkaError
 from broker.partition.api import AppendResult
 from broker.partition.appending import Appender
 from broker.partition.partition import Partition
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionGate
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 Patch = tuple[Any, str, Any]

@@ -4,14 +4,14 @@ from functools import partial
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.metadata.operations.operations import NewTopic
-from broker.protocol._generated.end_txn import EndTxnRequest
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest
-from broker.protocol._generated.init_producer_id import InitProducerIdRequest
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from broker.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.protocol._generated.end_txn import EndTxnRequest
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
+from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from chronik._kafka.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.wire import Wire
 from tests.simulation.scheduler import SECOND_US

@@ -12,7 +12,7 @@ from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset
 from broker.coordinator.groups.rebalance import SyncRequest
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.checkers import Place
 from tests.simulation.clients import RETRY_US, Ask, Client, Refused, Rest, Steps
 

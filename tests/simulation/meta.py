@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from broker.errors import ErrorCode
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.draft import OperationResult
 from broker.metadata.operations.machine import MetadataMachine, PendingOperation
 from broker.metadata.operations.operations import AllocateProducerIds
 from broker.metadata.replication.group import MetaGroup, SnapshotLimits
 from broker.metadata.replication.membership import first_membership
+from chronik._kafka.errors import ErrorCode
 from raft.core.membership import encode
 from tests.simulation.invariants import Broken
 from wal.entry import META_GROUP, META_TOPIC

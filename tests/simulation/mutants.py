@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.appending import Appender
 from broker.partition.producers import ProducerTable, Verdict
 from broker.version import running
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
 from raft.core import election, follower, leader
 from raft.core.core import RaftCore
 from raft.core.message import Message, MessageType
@@ -36,7 +37,6 @@ from tests.simulation.whole.cluster import WHOLE
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workload import REPLICATION
 from wal.checkpoints.writer import CheckpointWriter
-from wal.errors import DamageError
 from wal.journal import recovery
 from wal.journal.journal import padded, unpack_block
 from wal.logs.early import EarlyWrites, Withdrawal
@@ -48,7 +48,7 @@ from wal.segments.segment import SegmentInfo
 from wal.segments.segment_list import Segments
 from wal.settings import BLOCK_BYTES
 
-PACKAGES = ("raft", "wal", "broker")
+PACKAGES = ("raft", "wal", "broker", "chronik")
 Patch = tuple[Any, str, Any]
 
 

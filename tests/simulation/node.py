@@ -11,8 +11,9 @@ from broker.metadata.replication.membership import first_membership, own_replica
 from broker.metadata.replication.snapshots import SnapshotFiles
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
-from broker.records.batch import max_timestamp
 from broker.replicas.starts import LogStarts
+from chronik._base.errors import DamageError, WalError
+from chronik._kafka.records.batch import max_timestamp
 from raft.api import Lane
 from raft.core.core import CoreLimits
 from raft.core.membership import encode
@@ -29,7 +30,6 @@ from tests.simulation.watching import WatchedStore, watch_post, watched_port
 from tests.simulation.world import CLUSTER_ID, Port, SimClock, SimDisk
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Buffer, GroupId
-from wal.errors import DamageError, WalError
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
 from wal.snapshot import SnapshotStore

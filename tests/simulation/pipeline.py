@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode
 from broker.handlers import txn_offset_commit
 from broker.partition.api import ReadResult
-from broker.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
 from tests.simulation.checkers import Fate, History, Place, pack
 from tests.simulation.clients import RETRY_US, Ask, Client, Refused, Rest, Steps
 from tests.simulation.members import Membership

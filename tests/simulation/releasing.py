@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from broker.errors import ErrorCode
+from chronik._base.errors import DamageError, TemporaryError
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.invariants import Broken
 from wal.entry import Buffer, GroupId
-from wal.errors import DamageError, TemporaryError
 
 if TYPE_CHECKING:
     from raft.group import RaftGroup

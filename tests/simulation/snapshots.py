@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from chronik._base.errors import WalError
 from wal.entry import GroupId
-from wal.errors import WalError
 
 CHUNK_BYTES = 256
 

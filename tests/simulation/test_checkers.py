@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from broker.coordinator.transactions.state import Transaction, TransactionState
-from broker.errors import ErrorCode
 from broker.partition.api import ReadResult
-from broker.records.batch import TRANSACTIONAL_BIT, prepared_batches, stamp
-from broker.records.builder import build_batch
-from broker.records.control import Marker, marker_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT, prepared_batches, stamp
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.reader import Record
 from raft.core.membership import simple
 from tests.simulation.checkers import (
     ExactlyOnce,

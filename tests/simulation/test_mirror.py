@@ -8,17 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.promotion import PromotionRequest
 from broker.node.administration.operations import Operations
 from broker.node.parts.refused import Refused
-from broker.records.batch import TRANSACTIONAL_BIT, walk_header
-from broker.records.builder import build_batch
-from broker.records.control import Marker, marker_batch, read_marker
-from broker.records.reader import Record
 from broker.shares.acknowledgements import Verdict
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT, walk_header
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, marker_batch, read_marker
+from chronik._kafka.records.reader import Record
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.whole.cluster import WholeCluster

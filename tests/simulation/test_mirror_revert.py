@@ -10,18 +10,18 @@ import pytest
 
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.groups.records import StoredOffset
-from broker.errors import ErrorCode
 from broker.metadata.operations.operations import ConfigChange, RestoreTopic, SetConfigs
 from broker.mirror.positions import GroupOffsets, Offset
 from broker.mirror.reverting import RevertRequest
 from broker.mirror.service import Mirrors
 from broker.partition.partition import Partition
-from broker.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
-from broker.records.batch import HEADER, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker, marker_batch
-from broker.records.reader import Record, read_batch
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
+from chronik._kafka.records.batch import HEADER, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.reader import Record, read_batch
 from tests.simulation.test_mirror import TRANSACTIONS, Move, begin  # noqa: F401
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.whole.events import Events

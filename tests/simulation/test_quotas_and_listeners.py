@@ -6,7 +6,7 @@ import pytest
 
 from broker.config import ListenerConfig
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
-from broker.security.quotas import FETCH, PRODUCE, USER
+from chronik._kafka.security.quotas import FETCH, PRODUCE, USER
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS
 from tests.simulation.test_tokens import Delegator

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import CancelTask, StartTask
 from broker.metadata.planning.balance import plan_balance, plan_without
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import CANCELLED, DECOMMISSION, DONE, REASSIGN, REBALANCE, RESTART, RUNNING, partition_of
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import STEP_US, TOPICS, WholeCluster

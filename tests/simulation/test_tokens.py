@@ -2,9 +2,9 @@
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.security.delegation import DelegationToken
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS, Operator
 

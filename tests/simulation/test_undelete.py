@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.operations import ConfigChange, RestoreTopic, SetConfigs
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.test_tasks import SEEDS, Operator
 from tests.simulation.whole.clients import Producer

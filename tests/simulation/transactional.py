@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.transactions.machine import Answer
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.simulation.checkers import Fate, History, Place, pack
 from tests.simulation.clients import RETRY_US, Ask, Client, Rest, Steps
 

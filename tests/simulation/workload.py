@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.partition import Partition
-from broker.records.builder import build_batch
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, read_batches
 from tests.simulation.invariants import Broken, Invariant
 from tests.simulation.meta import Allocator
 from tests.simulation.releasing import Deleter, roll_segments

@@ -12,13 +12,13 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from chronik._base.errors import check
 from raft.api import Lane
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
 from tests.memory_filesystem import Keep
 from tests.simulation.files import PowerCut, SimFileSystem
 from wal.entry import GroupId
-from wal.errors import check
 
 if TYPE_CHECKING:
     from tests.simulation.node import SimNode

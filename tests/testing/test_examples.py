@@ -18,7 +18,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "guides" / "testing.md").read_text()
 EXAMPLES = dict(re.findall(r"```python\n# (test_\w+\.py)\n(.*?)```", PAGE, re.DOTALL))
-PACKAGES = ("admin_api", "broker", "cli", "client", "gateway", "raft", "supervisor", "wal")
+PACKAGES = ("admin_api", "broker", "cli", "gateway", "raft", "supervisor", "wal")
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,6 @@ from broker.backup.rounds import KEPT_MS, RoundContext, Rounds
 from broker.backup.source import Response, Source
 from broker.config import RemoteConfig
 from broker.coordinator.transactions.gate import CommitGate
-from broker.errors import KafkaError
 from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, topic_image
 from broker.metadata.image import BrokerImage, MetadataImage
@@ -27,13 +26,14 @@ from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, PrefixClaimed, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, encode_command
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
 from broker.remote.bucket import BucketError, MissingObject, Stored
-from broker.security.acls import Acl
-from broker.security.credentials import Credential
 from broker.tiering.store import Store
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
+from chronik._kafka.security.acls import Acl
+from chronik._kafka.security.credentials import Credential
 from cli.restore import describe
 from raft.core.membership import encode, simple
 from tests.memory_filesystem import MemoryFileSystem

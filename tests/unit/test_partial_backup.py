@@ -18,11 +18,11 @@ from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.builder import topic_image
 from broker.metadata.records import PartitionSpec, PrefixClaimed, TopicCreated
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker, marker_batch
-from broker.records.reader import Record
 from broker.remote.bucket import BucketError
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.reader import Record
 from cli.restore import _newest, describe
 from tests.restored import restored
 from tests.unit.test_backup import World, verified

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.protocol._generated.fetch import PartitionData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
-from client import consumer
-from client.errors import RefusedError
-from client.offsets import EARLIEST
+from chronik._kafka.client import consumer
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.offsets import EARLIEST
+from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 
 PLACE = ("orders", 0)
 WAIT_S, TIMEOUT_S = 0.5, 30

@@ -14,10 +14,10 @@ import grimp
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("admin_api", "broker", "cli", "client", "gateway", "raft", "supervisor", "wal")
+PACKAGES = ("admin_api", "broker", "chronik", "cli", "gateway", "raft", "supervisor", "wal")
 LAYERED = ("broker", "raft", "wal")
 """Packages whose folders have an order, too. The programs in `cli` share the files next to their folders."""
-SOURCES = ("admin_api", "benchmarks", "broker", "chronik", "cli", "client", "gateway", "raft", "supervisor", "tests", "wal")
+SOURCES = ("admin_api", "benchmarks", "broker", "chronik", "cli", "gateway", "raft", "supervisor", "tests", "tools", "wal")
 
 Imports = Mapping[str, Iterable[str]]
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import RemoteConfig
-from broker.errors import ErrorCode
 from broker.io.tasks import Tasks
 from broker.memory import MemoryBudget
 from broker.node.health.disk_forecast import DiskForecast
@@ -19,6 +18,7 @@ from broker.partition.transactions import AbortedIndex
 from broker.remote.bucket import MissingObject
 from broker.tiering import objects, reads
 from broker.tiering.store import Store
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.workload import decode_values
 from tests.unit.test_tiered_objects import pack, random_log
 from wal.troubles import Troubles

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from crc32c import crc32c
 
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
 from wal.filesystem import FileSystem
 from wal.segments.segment_list import ROW
 from wal.twofold import read_twofold, write_twofold

@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError, DataDirectoryError
 from wal.api import StartState
 from wal.checkpoints.catalog import CatalogId, Span, read_catalog
 from wal.entry import GroupId, group_id
-from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, parent, read_file, write_durably
 from wal.segments.segment_list import ROW
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from chronik._base.errors import is_disk_full
 from wal.checkpoints.catalog import CatalogId, Rows, Span, remove_catalogs, shared_span, write_catalog
 from wal.checkpoints.checkpoint import Checkpoint, GroupRecord, pack_checkpoint, segment_records, write_checkpoint
 from wal.entry import group_id
-from wal.errors import is_disk_full
 from wal.filesystem import FileSystem
 from wal.segments.segment_list import ROW
 from wal.settings import BLOCK_BYTES

@@ -13,9 +13,9 @@ from typing import Final
 
 from crc32c import crc32c
 
+from chronik._base.errors import DiskFullError, check, is_disk_full
 from wal.buffers import aligned_buffer
 from wal.entry import Buffer
-from wal.errors import DiskFullError, check, is_disk_full
 from wal.filesystem import File, FileSystem
 from wal.settings import BLOCK_BYTES, WIDE, WalSettings
 

@@ -6,7 +6,7 @@ written after that flush is durable and before it is acknowledged, so it never n
 
 from __future__ import annotations
 
-from wal.errors import UNREADABLE
+from chronik._base.errors import UNREADABLE
 from wal.filesystem import File, FileSystem, read_file, write_durably
 from wal.journal.journal import BLOCK_HEADER_BYTES, BlockHeader, unpack_block
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import NamedTuple
 
+from chronik._base.errors import UNREADABLE, FlushError
 from wal.entry import Buffer, Entry
-from wal.errors import UNREADABLE, FlushError
 from wal.filesystem import File, FileSystem
 from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, check_payload, unpack_header
 from wal.journal.journal import padded

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
+from chronik._base.errors import DiskFullError, TemporaryError
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint
 from wal.checkpoints.writer import CheckpointWriter
-from wal.errors import DiskFullError, TemporaryError
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
 from wal.logs.checkpoint_draft import Checkpoints, Draft

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from wal.errors import DataDirectoryError
+from chronik._base.errors import DataDirectoryError
 from wal.filesystem import FileSystem, read_file, write_durably
 
 CONVERTED_FILE = "converted_topics"

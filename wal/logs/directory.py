@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError, DataDirectoryError
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, load_checkpoint, write_checkpoint
-from wal.errors import DamageError, DataDirectoryError
 from wal.filesystem import FileSystem, Lock, check_space, read_file
 from wal.journal.journal import JournalFile, journal_number
 from wal.journal.mark import read_mark

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from wal.errors import FlushError, is_disk_full, is_temporary
+from chronik._base.errors import FlushError, is_disk_full, is_temporary
 from wal.filesystem import File, FileSystem
 from wal.journal.references import Slot, fill_slots, open_and_fill_slots
 from wal.region import RegionWriter

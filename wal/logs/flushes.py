@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol, cast
 
+from chronik._base.errors import check
 from wal.entry import Entry
-from wal.errors import check
 from wal.frame import Control, FrameKind, Item
 from wal.journal.journal import BLOCK_HEADER_BYTES, BlockKind, Journal, padded
 from wal.logs.checkpoint_draft import Checkpoints

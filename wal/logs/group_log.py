@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Protocol
 
+from chronik._base.errors import check
 from wal.api import READ_ENTRIES_MAX, AppliedState, HardState, Sealed, SegmentSummary, StartState
 from wal.entry import Entry, EntryKind, GroupId
-from wal.errors import check
 from wal.frame import HAS_STATE_FLAG, NEEDS_STATE_FLAG, Control, Copy, FrameKind, Item, pack_created, state_frame
 from wal.logs.early import EarlyPiece
 from wal.segments.durable import DurableLog, keep_last_base, run_term, trim_runs, truncate_runs

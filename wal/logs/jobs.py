@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from typing import Final
 
+from chronik._base.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
 from wal.checkpoints.catalog import Rows
 from wal.checkpoints.checkpoint import Checkpoint, GroupRecord, Removal, write_raft_file
 from wal.checkpoints.writer import CheckpointWriter
 from wal.entry import Buffer, GroupId
-from wal.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
 from wal.filesystem import File, FileSystem, check_space, parent
 from wal.frame import Item
 from wal.journal.journal import BlockHeader, JournalFile, make_journal_file, pack_block, padded

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from chronik._base.errors import DamageError
 from wal.checkpoints.checkpoint import Checkpoint, Removal, checkpoint_name, read_checkpoint
-from wal.errors import DamageError
 from wal.filesystem import FileSystem
 from wal.journal.recovery import RecoveredGroup
 from wal.segments.segment import parse_segment_name

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
+from chronik._base.errors import FlushError, TemporaryError, check
 from wal import api
 from wal.api import Flush, Job
 from wal.checkpoints.checkpoint import Removal
 from wal.entry import GroupId
-from wal.errors import FlushError, TemporaryError, check
 from wal.filesystem import FileSystem, Lock
 from wal.frame import Control, FrameKind
 from wal.journal.journal import Journal, JournalFile, make_journal_file

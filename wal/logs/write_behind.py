@@ -10,8 +10,8 @@ import heapq
 from collections.abc import Sequence
 from typing import Final
 
+from chronik._base.errors import check
 from wal.entry import Entry
-from wal.errors import check
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
 from wal.logs.early import Withdrawal

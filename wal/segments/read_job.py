@@ -13,9 +13,9 @@ from operator import attrgetter
 from threading import Lock
 from typing import NamedTuple, Protocol
 
+from chronik._base.errors import UNREADABLE, DamageError
 from wal.api import READ_ENTRIES_MAX, StartState
 from wal.entry import Entry
-from wal.errors import UNREADABLE, DamageError
 from wal.filesystem import FileSystem
 from wal.segments.durable import DurableLog
 from wal.segments.rolling import PendingStart

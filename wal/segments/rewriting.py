@@ -16,9 +16,9 @@ from typing import NamedTuple, Protocol, cast
 import msgspec
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError, InvariantError, check
 from wal.api import Rewrite, StartState, Visit
 from wal.entry import RANGE, Entry, EntryKind
-from wal.errors import DamageError, InvariantError, check
 from wal.filesystem import FileSystem, check_space
 from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, Item, entry_of
 from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap, first_index, joined

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
+from chronik._base.errors import DamageError
 from wal.entry import Entry
-from wal.errors import DamageError
 from wal.filesystem import File
 from wal.frame import BadFrame, FrameKind
 from wal.segments.read_job import SegmentAccess

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 
 from crc32c import crc32c
 
+from chronik._base.errors import UNREADABLE, DamageError, check
 from wal.api import StartState
 from wal.entry import RANGE, Buffer, Entry, EntryKind, range_entry
-from wal.errors import UNREADABLE, DamageError, check
 from wal.filesystem import File, FileSystem, read_file
 from wal.frame import (
     HEADER_BYTES,

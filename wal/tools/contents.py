@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from chronik._base.errors import DamageError, WalError
 from wal.api import StartState
 from wal.checkpoints.checkpoint import Checkpoint, load_checkpoint
 from wal.entry import Buffer, EntryKind
-from wal.errors import DamageError, WalError
 from wal.filesystem import FileSystem, parent, read_file
 from wal.frame import COPY_FLAG, HEADER_BYTES, BadFrame, FrameKind, Header, unpack_header
 from wal.gaps import first_index, is_range

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from os import PathLike, fspath
 from typing import NamedTuple
 
+from chronik._base.errors import DamageError
 from wal.checkpoints.catalog import catalog_sequence, unpack_catalog
 from wal.checkpoints.checkpoint import Checkpoint, SegmentRecord, checkpoint_sequence, load_checkpoint, read_checkpoint
-from wal.errors import DamageError
 from wal.filesystem import FileSystem, RealFileSystem, parent, read_file
 from wal.frame import HEADER_BYTES, BadFrame, FrameKind, Header
 from wal.gaps import first_index

@@ -16,7 +16,7 @@ from broker.coordinator.groups.offsets import TopicPartition
 from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset_tombstone, tombstones
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.machine import Outcome, Write
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 STEP_OFFSETS = 1_000
 STEP_BYTES = 128 * 1024

@@ -19,8 +19,8 @@ from broker.coordinator.groups.members import JoinRequest, JoinResult, Member, P
 from broker.coordinator.groups.membership import NEXT_TURN, Steps
 from broker.coordinator.groups.records import StoredGroup, StoredOffset
 from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE, subscribed_topics
-from broker.errors import ErrorCode, KafkaError
-from wal.errors import check
+from chronik._base.errors import check
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class GroupState(StrEnum):

@@ -9,7 +9,7 @@ from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.managed_group import ManagedGroup
 from broker.coordinator.groups.members import JoinRequest, JoinResult, SyncResult
 from broker.coordinator.groups.rebalance import SyncRequest
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 
 
 class ClassicRequests(NamedTuple):

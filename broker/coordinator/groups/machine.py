@@ -29,13 +29,13 @@ from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE
 from broker.coordinator.runtime.machine import Applied, Outcome, Write
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import LOOK, PacedCalls, Steps, run_steps
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import text_bytes
 from broker.metadata.image import MetadataImage
+from chronik._base.errors import InvariantError, check
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
-from wal.errors import InvariantError, check
 
 log = logging.getLogger("chronik_cluster")
 

@@ -18,9 +18,9 @@ from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome, Write
 from broker.coordinator.runtime.reader import Reader, RecordFormatError
 from broker.coordinator.runtime.shard import Shard
-from broker.errors import ErrorCode, KafkaError
 from broker.io.timer_wheel import TimerWheel
 from broker.metadata.levels import GROUP_KINDS
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("chronik_cluster")
 

@@ -18,8 +18,8 @@ from broker.coordinator.groups.records import ManagedKey, StoredOffset, managed_
 from broker.coordinator.runtime.machine import WallTime, Write
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 

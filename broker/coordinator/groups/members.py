@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from broker.coordinator.groups.records import StoredMember
-from broker.errors import ErrorCode
 from broker.memory import text_bytes
+from chronik._kafka.errors import ErrorCode
 
 MEMBER_BYTES = 2_000
 _PROTOCOL_BYTES = 200

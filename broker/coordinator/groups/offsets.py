@@ -19,8 +19,8 @@ from broker.coordinator.groups.state import GroupEntry, GroupsState, size_of
 from broker.coordinator.runtime.limits import STRING_BYTES_MAX, check_storable
 from broker.coordinator.runtime.machine import NO_PRODUCER, Outcome, Write
 from broker.coordinator.runtime.size_limit import SizeLimit
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 FIRST_VERSION_GROUP_ID_NOT_FOUND = 9
 TRANSACTION_GROUPS_MAX, TRANSACTION_OFFSETS_MAX = 1_000, 50_000

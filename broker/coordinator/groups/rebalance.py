@@ -16,8 +16,8 @@ from broker.coordinator.groups.records import StoredGroup, group_record
 from broker.coordinator.runtime.limits import check_storable
 from broker.coordinator.runtime.machine import OPERATION_BYTES_MAX, Write
 from broker.coordinator.runtime.size_limit import SizeLimit
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 NEW_MEMBER_TIMEOUT_MS = 300_000

@@ -30,7 +30,7 @@ from broker.coordinator.groups.records import (
 from broker.coordinator.runtime.machine import Applied, Write
 from broker.coordinator.runtime.reader import RecordFormatError
 from broker.memory import text_bytes
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
 from wal.troubles import Trouble
 
 log = logging.getLogger("chronik_cluster")

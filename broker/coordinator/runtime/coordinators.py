@@ -10,9 +10,9 @@ from broker.coordinator.runtime.limits import check_storable
 from broker.coordinator.runtime.machine import Machine, WallTime
 from broker.coordinator.runtime.partitioning import partition_for
 from broker.coordinator.runtime.shard import Shard
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 M = TypeVar("M", bound=Machine)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import NewTopic
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 GROUPS_TOPIC = "__consumer_offsets"
 TRANSACTIONS_TOPIC = "__transaction_state"

@@ -5,7 +5,7 @@ Strings in requests are not longer, but ids that a coordinator builds from them 
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 STRING_BYTES_MAX = 32_767
 _UTF8_BYTES_PER_CHARACTER = 4

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from broker.errors import KafkaError
+from chronik._kafka.errors import KafkaError
 
 OPERATION_BYTES_MAX = 15 * 1024 * 1024
 """Limit of one operation's records. They are written as one batch, which must fit into one Raft entry."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from broker.coordinator.runtime.machine import Machine, Outcome, Write
-from broker.errors import KafkaError
+from chronik._kafka.errors import KafkaError
 from raft.api import Clock
 
 KEYS_AT_ONCE = 100

@@ -25,17 +25,17 @@ from typing import Any, NamedTuple, TypeVar
 from broker.coordinator.runtime.backlog import Backlog
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
 from broker.coordinator.runtime.renewal import Renewal
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import CHANGE, TURN
 from broker.memory import waiting_request_bytes
 from broker.partition.api import AppendResult
 from broker.partition.observer import ObservedLog
-from broker.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record, read_batch
+from chronik._base.errors import DamageError, check
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, read_batch
 from raft.api import Clock
 from wal.entry import Buffer
-from wal.errors import DamageError, check
 
 logger = logging.getLogger("chronik_cluster")
 

@@ -14,13 +14,13 @@ from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.transactions.markers import MarkerPartition, MarkerReceiver, SenderParts
 from broker.coordinator.transactions.service import ServiceParts, TransactionService
 from broker.coordinator.transactions.wire import METHOD_MARKERS, METHOD_VERIFY, Reply
-from broker.errors import ErrorCode, KafkaError
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import NewTopic
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 from wal.entry import GroupId
 from wal.troubles import Troubles

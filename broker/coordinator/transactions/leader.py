@@ -14,7 +14,7 @@ from typing import NamedTuple
 from broker.coordinator.transactions.machine import Producer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, IDLE, Transaction, TransactionState
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 log = logging.getLogger("chronik_cluster")

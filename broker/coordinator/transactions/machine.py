@@ -28,9 +28,9 @@ from broker.coordinator.transactions.state import (
     Transaction,
     TransactionState,
 )
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
-from wal.errors import DamageError, check
+from chronik._base.errors import DamageError, check
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 R = TypeVar("R")
 Producer = tuple[int, int]

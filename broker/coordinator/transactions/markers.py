@@ -28,12 +28,12 @@ from broker.coordinator.transactions.wire import (
     encode_errors,
     encode_markers,
 )
-from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import AppendResult
-from broker.records.control import Marker
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.control import Marker
 from raft.api import Clock
 from wal.entry import GroupId
 from wal.troubles import Trouble, Troubles

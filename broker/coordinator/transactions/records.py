@@ -12,8 +12,8 @@ from struct import Struct, error
 
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.transactions.state import NO_EPOCH, NO_PRODUCER_ID, TopicPartition, Transaction, TransactionState
-from broker.protocol.primitives import write_uvarint
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
+from chronik._kafka.protocol.primitives import write_uvarint
 
 KEY_VERSION = 0
 VALUE_VERSION = 1

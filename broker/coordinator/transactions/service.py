@@ -23,10 +23,10 @@ from broker.coordinator.transactions.markers import MarkerReceiver, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSION_EPOCH_BUMP, TopicPartition, Transaction
 from broker.coordinator.transactions.verifier import Verifier
 from broker.coordinator.transactions.wire import METHOD_MARKERS, decode_questions, encode_errors
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import CHANGE, Steps, run_steps
 from broker.partition.verification import TransactionQuestion
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 MARKERS_WAIT_MS = 200

@@ -12,8 +12,8 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.coordinator.transactions.wire import METHOD_VERIFY, Send, decode_errors, encode_questions
-from broker.errors import ErrorCode
 from broker.partition.verification import TransactionQuestion
+from chronik._kafka.errors import ErrorCode
 from raft.api import Clock
 
 VERIFY_TIMEOUT_MS = 2_000

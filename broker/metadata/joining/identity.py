@@ -13,8 +13,8 @@ from typing import Literal
 import msgspec
 from crc32c import crc32c
 
+from chronik._base.errors import DataDirectoryError
 from raft.core.cluster_id import next_recovery
-from wal.errors import DataDirectoryError
 from wal.filesystem import FileSystem
 from wal.twofold import read_twofold, write_twofold
 

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 import msgspec
 
 from broker.config import Seed
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.joining.bootstrap import (
     Answer,
     BootstrapDecision,
@@ -32,10 +31,11 @@ from broker.metadata.joining.identity import Identity, IdentityStore, new_identi
 from broker.metadata.operations.controller import Controller, sleep
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error
+from chronik._base.errors import DataDirectoryError
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 from raft.core.replica_id import generation_of, node_of
 from wal.entry import META_GROUP
-from wal.errors import DataDirectoryError
 
 logger = logging.getLogger("chronik_cluster")
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import DEFAULT_BROKER
 from broker.metadata.image import MetadataImage
@@ -16,21 +15,10 @@ from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.security.acl_hosts import can_match, network_of
 from broker.security.acl_table import AclTable
-from broker.security.acls import (
-    ANONYMOUS,
-    CLUSTER_NAME,
-    NAME_CHARACTERS_MAX,
-    Acl,
-    AclFilter,
-    AclKey,
-    Operation,
-    Pattern,
-    Permission,
-    Resource,
-    places_for,
-    select,
-)
+from broker.security.acls import ANONYMOUS, CLUSTER_NAME, NAME_CHARACTERS_MAX, AclKey, places_for, select
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER, SUPER_USERS
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 
 ACLS_MAX = 200_000
 AT_ONCE_MAX = 10_000

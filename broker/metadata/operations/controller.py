@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import ACLS, CREDENTIALS, QUOTAS
@@ -47,7 +46,8 @@ from broker.metadata.operations.operations import (
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.operations.topics import creation_steps
 from broker.metadata.records import CredentialChanged
-from broker.security.acls import Acl, AclFilter
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl, AclFilter
 from raft.api import Clock
 
 METHOD_SUBMIT = "meta.submit"

@@ -11,15 +11,15 @@ from dataclasses import dataclass
 import msgspec
 
 from broker import settings
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
-from broker.security.acls import Acl
 from broker.settings.schemas import SCHEMA_SETTINGS
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl
 from wal.entry import GroupId
 
 SETTINGS_BYTES_FREE = 4096

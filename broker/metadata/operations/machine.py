@@ -13,16 +13,16 @@ from collections.abc import Callable, Sequence
 import msgspec
 from crc32c import crc32c
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft, OperationResult
 from broker.metadata.operations.operations import Operation
 from broker.metadata.records import OperationApplied, decode_records, encode_record, encode_records, join_records
+from chronik._base.errors import InvariantError, check
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Group, Proposal
 from wal.api import AppliedState
 from wal.entry import Entry, EntryKind
-from wal.errors import InvariantError, check
 
 logger = logging.getLogger("chronik_cluster")
 

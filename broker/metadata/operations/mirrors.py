@@ -8,7 +8,6 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
@@ -18,7 +17,8 @@ from broker.metadata.operations.acls import CreateAcls, check_acl
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, partition_specs
-from broker.security.acls import Acl, Pattern, Resource
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl, Pattern, Resource
 
 MIRRORS_MAX = 32
 

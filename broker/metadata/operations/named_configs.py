@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.builder import NAMED_CONFIGS, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, check_finalized
@@ -14,6 +13,7 @@ from broker.settings import SettingDefinition
 from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription_of
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import RETENTION_HOLD
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.draft import Draft, OperationResult
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class OperationBase(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="type", tag=lambda name: name):

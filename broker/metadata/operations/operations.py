@@ -8,7 +8,6 @@ from enum import IntEnum
 import msgspec
 
 from broker import settings
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import DEFAULT_BROKER, RESOURCE_BROKER, RESOURCE_TOPIC, broker_record
 from broker.metadata.image import BrokerImage, MetadataImage
@@ -31,7 +30,8 @@ from broker.metadata.operations.upgrade import FinalizeUpgrade
 from broker.metadata.operations.users import AlterCredentials
 from broker.settings.broker import AUTHORIZER, KEEP_DELETED
 from broker.settings.names import is_for_listeners
-from raft.address import split_address
+from chronik._base.address import split_address
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import META_GROUP, GroupId
 
 REFUSALS = (ErrorCode.INVALID_REQUEST, ErrorCode.STALE_BROKER_EPOCH)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.records import PrefixClaimed
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TOKENS_KEPT = 64
 """A write that the bucket carries out late must still be recognised."""

@@ -6,13 +6,13 @@ from collections import Counter
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.levels import QUOTAS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
-from broker.security.quotas import CLIENT_ID, CLIENT_QUOTAS, CONNECTIONS, FETCH, IP, NAME_CHARACTERS_MAX, PRODUCE, USER, Entity
-from raft.address import ip_of
+from chronik._base.address import ip_of
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.quotas import CLIENT_ID, CLIENT_QUOTAS, CONNECTIONS, FETCH, IP, NAME_CHARACTERS_MAX, PRODUCE, USER, Entity
 
 ENTITIES_MAX = 10_000
 _WHOLE_MAX = {PRODUCE: 2**63, FETCH: 2**63, CONNECTIONS: 2**31 - 1}

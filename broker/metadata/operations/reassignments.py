@@ -11,13 +11,13 @@ from collections import Counter
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.topics import TopicKey
 from broker.metadata.planning.assignment import check_manual_replicas
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import generation_of
 from wal.entry import GroupId
 

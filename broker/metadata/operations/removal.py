@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class UnregisterBroker(OperationBase, frozen=True, omit_defaults=True):

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.builder import task_record
 from broker.metadata.image import TaskImage
@@ -33,6 +32,7 @@ from broker.metadata.tasks import (
     step_of,
 )
 from broker.settings.definition import LONG_MAX
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class StartTask(OperationBase, frozen=True, omit_defaults=True):

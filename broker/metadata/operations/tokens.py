@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.levels import DELEGATION_TOKENS
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.security.delegation import DelegationToken
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 TOKENS_MAX = 10_000
 TOKENS_PER_REQUESTER_MAX = 2_000

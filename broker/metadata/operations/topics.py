@@ -10,7 +10,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult, OperationResult
@@ -19,6 +18,7 @@ from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.trash import delete_data, trash
 from broker.metadata.planning.assignment import check_manual_assignments, check_manual_replicas
 from broker.metadata.topic_names import check_topic_collision, check_topic_name
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import replica_of
 from wal.entry import META_TOPIC_ID
 

@@ -5,7 +5,6 @@ The time is over when the leader of `__meta` says so (`node.deleted_topics`). On
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.image import TopicImage
 from broker.metadata.levels import TRASH
@@ -13,6 +12,7 @@ from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.topic_names import check_topic_collision
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 KEPT_PARTITIONS_MAX = 1_000
 """Of all deleted topics together: their replicas need memory. The oldest are deleted first, and larger topics at once."""

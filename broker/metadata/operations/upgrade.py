@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.records import FeatureLevelRaised
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 def obstacles(image: MetadataImage, alive: Collection[int], level: int = FEATURE_LEVEL) -> list[str]:

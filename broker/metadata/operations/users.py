@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata import records as r
 from broker.metadata.levels import CREDENTIALS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.tokens import remove_tokens_of
-from broker.security.credentials import HASHES, ITERATIONS, ITERATIONS_MAX, KEY_BYTES, Credential
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.credentials import HASHES, ITERATIONS, ITERATIONS_MAX, KEY_BYTES, Credential
 
 USERS_MAX = 10_000
 NAME_CHARACTERS_MAX = 255

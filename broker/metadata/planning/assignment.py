@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import BrokerImage, MetadataImage
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 SINGLE_CHOICES_WORK = 1_500
 """While partitions times brokers are at most this, each partition gets a choice of its own."""

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.planning.assignment import BrokerLoad, without_broker
 from broker.metadata.records import PartitionMove
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 SIZE_TOLERANCE = 0.05
 LOAD_TOLERANCE = 0.1

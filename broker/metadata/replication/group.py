@@ -13,6 +13,7 @@ from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.replication.membership import own_replica
 from broker.metadata.replication.snapshots import ReadSnapshot, SnapshotFiles, WriteSnapshot, newest_usable
+from chronik._base.errors import DataDirectoryError, WalError
 from raft.api import Disk
 from raft.core.core import Role
 from raft.core.replica_id import node_of, replica_of
@@ -21,7 +22,6 @@ from raft.group import RaftGroup
 from raft.wire import LeaderNews
 from wal.api import AppliedState, GroupLog
 from wal.entry import META_GROUP, META_TOPIC, GroupId
-from wal.errors import DataDirectoryError, WalError
 from wal.snapshot import SnapshotStore
 
 log = logging.getLogger("chronik_raft")

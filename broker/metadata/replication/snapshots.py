@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import threading
 
+from chronik._base.errors import DamageError
 from wal.api import GroupLog
 from wal.entry import META_GROUP, META_TOPIC, Buffer, Entry, GroupId
-from wal.errors import DamageError
 from wal.filesystem import File, FileSystem
 from wal.snapshot import Snapshot, SnapshotReceiver, SnapshotStore
 

@@ -18,7 +18,7 @@ from broker.io import helper
 from broker.node.health.problems import named
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
-from raft.address import host_of, join_address
+from chronik._base.address import host_of, join_address
 
 ARCHIVE = "diagnostics.tar.gz"
 

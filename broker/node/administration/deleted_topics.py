@@ -9,7 +9,6 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage, TrashedTopic
 from broker.metadata.operations.operations import EmptyTrash, RestoreTopic
 from broker.node.health.health import Health
@@ -17,6 +16,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
 from broker.settings import int_setting
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("chronik_cluster")
 

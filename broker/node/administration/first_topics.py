@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.topics import NewTopic
 from broker.node.parts.base import NodeBase
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("chronik_cluster")
 

@@ -19,8 +19,9 @@ from broker.node.parts.http_access import HttpAccess
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
-from broker.security.acls import OPERATIONS, Resource
+from broker.security.acls import OPERATIONS
 from broker.security.caller import Caller
+from chronik._kafka.security.acls import Resource
 from wal.troubles import Trouble
 
 METHOD_ASK = "gateway.ask"

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from itertools import islice
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
-from broker.errors import KafkaError
 from broker.metadata.image import MetadataImage, PartitionImage
 from broker.metadata.operations.reassignments import AlterReassignments, Reassignment
 from broker.metadata.planning.redundancy import SAFE_REPLICAS, count_nodes, widened
@@ -21,6 +20,7 @@ from broker.node.health.health import Health
 from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.settings import int_setting
+from chronik._kafka.errors import KafkaError
 
 log = logging.getLogger("chronik_cluster")
 

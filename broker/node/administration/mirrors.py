@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from broker.config import WORKER_STRIDE
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.acls import acls_are_enforced
@@ -40,7 +39,8 @@ from broker.mirror.status import partitions_of, summary
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
-from raft.address import split_address
+from chronik._base.address import split_address
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 Json = Mapping[str, Any]
 

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.levels import LIMITS, TASKS
 from broker.metadata.operations.draft import check_level
@@ -26,6 +25,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
 from broker.replicas.loads import Loads
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import NO_NODE
 from wal.entry import META_GROUP
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.log_levels import current_levels, parse_levels, set_levels
 from broker.metadata.operations.controller import sleep
 from broker.metadata.tasks import DONE, FAILED
@@ -27,6 +26,7 @@ from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.replicas.group_views import CATCH_UP_ENTRIES
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.core import Role
 from raft.core.replica_id import NO_NODE, node_of
 from wal.entry import META_GROUP, META_TOPIC, GroupId

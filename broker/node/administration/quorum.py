@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from broker.errors import ErrorCode, KafkaError
 from broker.io.clock import wall_time_ms
 from broker.io.links import Links
 from broker.metadata.image import MetadataImage
 from broker.serving.broker import QuorumMember, QuorumStatus
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock, ReplicaStatus
 from raft.core.core import Role
 from raft.core.replica_id import node_of

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import BeginMoves, EndTask
 from broker.metadata.planning.balance import moves_away, plan_without
@@ -34,6 +33,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes, view_of
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP
 

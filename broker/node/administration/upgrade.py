@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import AUTOMATIC_MAX, FEATURE_LEVEL, RELEASES, is_finalized
 from broker.metadata.operations.upgrade import FinalizeUpgrade, check_finalizable, obstacles
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
 from broker.version import VERSION
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 Json = Mapping[str, Any]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.records import CredentialChanged
 from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
-from broker.security.credentials import Credential
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.credentials import Credential
 
 Json = Mapping[str, Any]
 

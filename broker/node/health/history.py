@@ -10,7 +10,7 @@ import msgspec
 
 from broker.network.phases import PHASES, Sampler
 from broker.network.stats import LATENCY_BUCKETS, NetworkStats
-from broker.protocol.api_keys import ApiKey
+from chronik._kafka.protocol.api_keys import ApiKey
 
 INTERVAL_S = 10
 SAMPLES = 3600 // INTERVAL_S

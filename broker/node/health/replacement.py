@@ -13,7 +13,6 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from broker.errors import KafkaError
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import CancelTask, StartTask
 from broker.metadata.planning.replacement import plan_replacement, replicas_on
@@ -24,6 +23,7 @@ from broker.node.parts.base import NodeBase
 from broker.replicas.group_views import alive_nodes
 from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
+from chronik._kafka.errors import KafkaError
 from raft.driver import Driver
 
 log = logging.getLogger("chronik_cluster")

@@ -24,7 +24,7 @@ from broker.node.parts.http_access import HttpAccess
 from broker.node.parts.progress import Progress
 from broker.settings.live import required_mechanisms, security_protocol
 from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, revision, running
-from raft.address import join_address
+from chronik._base.address import join_address
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup

@@ -25,10 +25,10 @@ from broker.network.phases import Sampler
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.partition.schemas import SchemaChecks
-from broker.records.reader import newest_timestamp
 from broker.settings import int_setting
 from broker.settings.live import LiveSettings, static_settings
-from wal.errors import DataDirectoryError
+from chronik._base.errors import DataDirectoryError
+from chronik._kafka.records.reader import newest_timestamp
 from wal.filesystem import write_durably
 from wal.logs.store import WalStore
 from wal.metrics import Histogram

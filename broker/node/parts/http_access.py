@@ -9,12 +9,13 @@ from functools import partial
 
 from broker.config import PLAIN_LISTENER, ListenerConfig, NodeConfig
 from broker.node.parts.refused import Refused
-from broker.security.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource
+from broker.security.acls import ANONYMOUS, CLUSTER_NAME
 from broker.security.mechanism import Identity, LoginError, LoginUnavailableError
 from broker.security.principals import subject_of, user_of
 from broker.serving.services import Services
 from broker.settings import int_setting
-from raft.address import canonical_host
+from chronik._base.address import canonical_host
+from chronik._kafka.security.acls import Operation, Resource
 
 _WRONG = {"password": "the user name or the password is wrong", "bearer": "the token is wrong", "certificate": "the certificate names no user"}
 

@@ -29,7 +29,6 @@ from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
-from broker.records.expansion import ExpansionLimit
 from broker.replicas.agreement import METHOD_COMPACTED, Agreement
 from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
@@ -64,6 +63,7 @@ from broker.tiering.inspection import METHOD_INSPECT, inspect
 from broker.tiering.reads import Reads
 from broker.tiering.service import TierContext, Tiering, TierSettings
 from broker.tiering.store import Store
+from chronik._kafka.records.expansion import ExpansionLimit
 from raft.core.core import CoreLimits, Role
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup

@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.prefixes import ClaimPrefix, origin_of, places_of
@@ -20,6 +19,7 @@ from broker.node.parts.base import NodeBase
 from broker.remote.bucket import BucketError
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.tiering.store import Store
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.cluster_id import is_recovery_of
 from wal.troubles import UNTIL_CLEARED, Trouble
 

@@ -16,7 +16,7 @@ from broker.metadata.image import MetadataImage
 from broker.network.phases import Sample, Sampler
 from broker.network.request import Request
 from broker.partition.partition import Partition
-from broker.records.reader import RecordError, read_batches
+from chronik._kafka.records.reader import RecordError, read_batches
 from raft.api import Clock
 from raft.core.replica_id import NO_NODE
 from wal.entry import Buffer, GroupId

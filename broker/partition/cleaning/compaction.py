@@ -23,7 +23,7 @@ import crc32c
 
 from broker.partition.cleaning.scan import select_records
 from broker.partition.cleaning.table import RECORDS_PER_STEP, KeyTable
-from broker.records.batch import (
+from chronik._kafka.records.batch import (
     CODEC_MASK,
     CONTROL_BIT,
     CRC_START,
@@ -34,9 +34,9 @@ from broker.records.batch import (
     NO_TIMESTAMP,
     TRANSACTIONAL_BIT,
 )
-from broker.records.builder import seal
-from broker.records.compression import compress, decompress
-from broker.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
+from chronik._kafka.records.builder import seal
+from chronik._kafka.records.compression import compress, decompress
+from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from wal.entry import Buffer
 
 _NOTHING = b""

@@ -16,8 +16,8 @@ import msgspec
 from broker.io.helper import frame, receive
 from broker.partition.cleaning.compaction import Plan
 from broker.partition.cleaning.work import SegmentCleaner, Steps
-from broker.records.reader import newest_timestamp
-from wal.errors import DamageError, DiskFullError, InvariantError, TemporaryError
+from chronik._base.errors import DamageError, DiskFullError, InvariantError, TemporaryError
+from chronik._kafka.records.reader import newest_timestamp
 from wal.filesystem import FileSystem
 from wal.segments.rewriting import STEP_BYTES, Order, RewriteJob, ScanJob
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from secrets import compare_digest
 
 from broker.config import ListenerConfig
-from broker.security.credentials import Credentials, find_for_plain, is_password
 from broker.security.mechanism import CHANGED, Identity, LoginError, LoginUnavailableError, Step
 from broker.security.scram import parse_plain
+from chronik._kafka.security.credentials import Credentials, find_for_plain, is_password
 from wal import system
 
 WAITING_MAX = 500

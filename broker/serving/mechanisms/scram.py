@@ -7,10 +7,10 @@ from secrets import token_urlsafe
 from typing import Protocol
 
 from broker.metadata.image import MetadataImage
-from broker.security.credentials import Credentials
 from broker.security.delegation import SECRET_KEY
 from broker.security.mechanism import CHANGED, Identity, LoginError, Step
 from broker.security.scram import ScramExchange
+from chronik._kafka.security.credentials import Credentials
 
 
 class BrokerState(Protocol):

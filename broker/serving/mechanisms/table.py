@@ -7,11 +7,11 @@ from functools import partial
 
 from broker.config import Issuer, ListenerConfig
 from broker.io.bearer_tokens import BearerVerifier
-from broker.security.credentials import OAUTHBEARER, PLAIN
 from broker.security.mechanism import Identity, LoginError, Mechanism
 from broker.serving.mechanisms.oauthbearer import OAuthBearer
 from broker.serving.mechanisms.plain import Passwords, Plain
 from broker.serving.mechanisms.scram import BrokerState, Scram
+from chronik._kafka.security.credentials import OAUTHBEARER, PLAIN
 from wal.troubles import Troubles
 
 

@@ -8,11 +8,11 @@ from contextlib import suppress
 from typing import NamedTuple
 from zlib import crc32
 
-from broker.errors import KafkaError
 from broker.network.request import Request
 from broker.settings import int_setting
 from broker.settings.client_metrics import DEFAULT_INTERVAL_MS, ClientTraits, Subscription, subscription_of
-from raft.address import canonical_host, host_of
+from chronik._base.address import canonical_host, host_of
+from chronik._kafka.errors import KafkaError
 
 ALL_METRICS = "*"
 CLIENT_ID_CHARACTERS_MAX = 255

@@ -7,11 +7,12 @@ from enum import IntEnum
 from fastapi import APIRouter, Response
 from pydantic import BaseModel, Field
 
-from broker.errors import ErrorCode
-from broker.security.acls import CLUSTER_NAME, Acl, AclFilter, Operation, Pattern, Permission, Resource
-from broker.security.quotas import entity_of
-from client import acls, quotas, users
-from client.errors import RefusedError
+from broker.security.acls import CLUSTER_NAME
+from chronik._kafka.client import acls, quotas, users
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+from chronik._kafka.security.quotas import entity_of
 from gateway.console.visit import Changing, Name, Reading, answer
 
 routes = APIRouter()

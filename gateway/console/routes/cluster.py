@@ -10,8 +10,8 @@ from fastapi import APIRouter, Response
 
 from broker.network.phases import PHASES
 from broker.node.health.history import INTERVAL_S, SAMPLES
-from broker.security.acls import Resource
 from broker.version import VERSION
+from chronik._kafka.security.acls import Resource
 from gateway.console.visit import Int, Name, Reading, answer
 from gateway.node import Refused
 from wal.entry import META_TOPIC

@@ -8,12 +8,12 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
-from broker.records.reader import Record
-from client import exact_json
-from client.client import Client
-from client.dead_letters import origin_of, unmarked
-from client.json_records import from_json
-from client.producer import Producer
+from chronik._kafka.client import exact_json
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.json_records import from_json
+from chronik._kafka.client.producer import Producer
+from chronik._kafka.dead_letters import origin_of, unmarked
+from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed, schema_header
 from gateway.console.reading import read_one
 from gateway.console.visit import Changing, Int, Long, Name, Reading, answer

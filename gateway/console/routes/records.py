@@ -14,14 +14,14 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field
 
-from broker.records.reader import Record
-from broker.security.acls import Operation, Resource
-from client import exact_json
-from client.client import Client
-from client.consumer import READ_COMMITTED
-from client.dead_letters import origin_of, unmarked
-from client.json_records import to_json
-from client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
+from chronik._kafka.client import exact_json
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.consumer import READ_COMMITTED
+from chronik._kafka.client.json_records import to_json
+from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
+from chronik._kafka.dead_letters import origin_of, unmarked
+from chronik._kafka.records.reader import Record
+from chronik._kafka.security.acls import Operation, Resource
 from gateway.console.display import PARTS, Display, plain
 from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from starlette.concurrency import run_in_threadpool
 from starlette.types import Message
 
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 from gateway.console.visit import Changing, Int, Name, Reading, answer
 from gateway.node import Refused
 from gateway.registry.errors import RegistryError

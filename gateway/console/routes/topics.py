@@ -9,9 +9,9 @@ from typing import Literal, NamedTuple
 from fastapi import APIRouter, Response
 from pydantic import BaseModel, Field
 
-from broker.security.acls import Resource
-from client import partitions, topics
-from client.offsets import LATEST, list_offsets
+from chronik._kafka.client import partitions, topics
+from chronik._kafka.client.offsets import LATEST, list_offsets
+from chronik._kafka.security.acls import Resource
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 
 routes = APIRouter()

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 import msgspec
 from fastapi import Depends, Query, Request, Response
 
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 from gateway.registry.errors import Code, RegistryError, invalid_schema
 from gateway.registry.formats.api import check_depth
 from gateway.registry.formats.parsing import REFERENCES_MAX, subject_of

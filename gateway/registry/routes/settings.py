@@ -4,7 +4,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Query
 
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 from gateway.registry import settings
 from gateway.registry.routes.arguments import Body, SubjectOrAll, User
 from gateway.registry.session import Session

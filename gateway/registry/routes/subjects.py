@@ -4,7 +4,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 
-from broker.security.acls import Operation
+from chronik._kafka.security.acls import Operation
 from gateway.registry import deletion
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.routes.arguments import Body, DeletedOnly, Page, Prefix, Subject, User, Version, requested_schema, shown, text_of

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.partition import Partition
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker
+from chronik._kafka.records.reader import Record
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
 from tests.simulation.invariants import Broken
 from tests.simulation.workload import Writer

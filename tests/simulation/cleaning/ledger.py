@@ -8,9 +8,9 @@ from typing import NamedTuple, NoReturn
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.partition.state import LogStart, decode_command
-from broker.records.batch import CONTROL_BIT, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
-from broker.records.control import read_marker
-from broker.records.reader import Record, read_batch
+from chronik._kafka.records.batch import CONTROL_BIT, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
+from chronik._kafka.records.control import read_marker
+from chronik._kafka.records.reader import Record, read_batch
 from tests.simulation.invariants import Broken
 from wal.entry import Entry, EntryKind
 from wal.settings import BLOCK_BYTES

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from broker.errors import ErrorCode
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.read_cache import ReadCache
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.cleaning.chores import Chores
 from tests.simulation.cleaning.clients import Consumer, KeyWriter, TransactionWriter, name_of
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
@@ -16,7 +17,6 @@ from tests.simulation.invariants import Broken, Invariant, entries_of
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.workload import FLOOD, History, read_at
 from wal.entry import EntryKind, GroupId, group_id
-from wal.errors import DamageError
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

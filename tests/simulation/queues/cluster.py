@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from types import SimpleNamespace
 
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest
-from broker.records.reader import read_batches
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
+from chronik._kafka.records.reader import read_batches
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.members import LOCK_MS, Deliveries, Member
 from tests.simulation.queues.wire import Wire, group_settings

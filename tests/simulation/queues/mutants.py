@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.partition.shares import Change, ShareLog
 from broker.shares.ledger import Ledger
+from chronik._kafka.errors import ErrorCode
 
 
 def _confirmed_without_a_write():

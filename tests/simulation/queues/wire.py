@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.network.turns import CpuMeter
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated import share_acknowledge, share_fetch
-from broker.protocol._generated.incremental_alter_configs import AlterableConfig, AlterConfigsResource, IncrementalAlterConfigsRequest
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
+from chronik._kafka.protocol._generated.incremental_alter_configs import AlterableConfig, AlterConfigsResource, IncrementalAlterConfigsRequest
 from tests.simulation.invariants import Broken
 from tests.unit.handlers.fakes import Client, decode_answer
 

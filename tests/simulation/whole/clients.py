@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.operations import NewTopic
 from broker.partition.api import AppendResult
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.process import WALL_MS

@@ -9,8 +9,8 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.api import ReadResult
+from chronik._kafka.errors import ErrorCode
 from raft.group import RaftGroup
 from tests.simulation.invariants import Broken, Invariants
 from tests.simulation.scheduler import SECOND_US, Scheduler

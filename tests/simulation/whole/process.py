@@ -13,6 +13,7 @@ from broker.config import ListenerConfig, NodeConfig, RaftConfig, Seed, StorageC
 from broker.io.environment import Environment
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
+from chronik._base.errors import DataDirectoryError
 from raft.group import RaftGroup
 from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
@@ -20,7 +21,6 @@ from tests.simulation.whole.loop import ProcessClock
 from tests.simulation.whole.transport import SimTransport
 from tests.simulation.world import SimDisk
 from wal.entry import GroupId
-from wal.errors import DataDirectoryError
 from wal.settings import WalSettings
 
 if TYPE_CHECKING:

@@ -3,8 +3,8 @@
 import struct
 from typing import NamedTuple
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import (
     api_versions,
     describe_configs,
     describe_log_dirs,
@@ -15,8 +15,8 @@ from broker.protocol._generated import (
     offset_fetch,
     offset_for_leader_epoch,
 )
-from broker.protocol.api_keys import APIS
-from broker.protocol.headers import decode_request_header
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.headers import decode_request_header
 
 TOPIC, GROUP = "copied", "readers"
 

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from chronik._base.errors import WalError
 from raft.api import Lane, NetworkHandler
 from raft.transport.calls import CallServer
 from raft.transport.options import RemoteError, UnreachableError
@@ -17,7 +18,6 @@ from raft.wire import NodeIdentity
 from tests.simulation.snapshots import carry_snapshot
 from tests.simulation.world import Port, SimNetwork
 from wal.entry import GroupId
-from wal.errors import WalError
 
 if TYPE_CHECKING:
     from tests.simulation.whole.cluster import WholeCluster

@@ -12,8 +12,8 @@ from crc32c import crc32c
 import wal.tools
 from broker.metadata.records import ClusterCreated, encode_records
 from broker.partition.state import LogStart, encode_command
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from cli.debug import DumpOptions, dump, plain, stats, verify
 from cli.exits import Exit, StartError
 from raft.core.membership import encode, simple

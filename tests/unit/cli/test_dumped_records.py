@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from broker.metadata.records import ConfigChanged, CredentialChanged, encode_records
-from broker.security.credentials import SHA_256, new_credential
+from chronik._kafka.security.credentials import SHA_256, new_credential
 from cli.records import content_of
 from wal.entry import META_TOPIC_ID
 

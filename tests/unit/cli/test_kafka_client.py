@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from broker.errors import ErrorCode
-from client.client import Client, parse_servers
-from client.connection import UnansweredError
-from client.errors import RefusedError, UnknownResultError, UnreachableError
+from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection import UnansweredError
+from chronik._kafka.client.errors import RefusedError, UnknownResultError, UnreachableError
+from chronik._kafka.errors import ErrorCode
 
 
 def attempts(*results: Exception | str) -> tuple[Iterator[Exception | str], Client]:

@@ -6,7 +6,6 @@ import ssl
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from broker.errors import TlsError
 from broker.metadata.advertised import own_listeners, seen_through
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.network.tls import Certificates
@@ -14,6 +13,7 @@ from broker.node.health.exposure import restricts_clients
 from broker.security.jaas import PLAIN_MODULE
 from broker.settings.endpoints import Endpoint, parse_endpoints, settings_of
 from broker.settings.live import required_mechanisms, static_settings
+from chronik._kafka.errors import TlsError
 from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables

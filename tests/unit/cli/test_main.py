@@ -21,6 +21,7 @@ from benchmarks.ports import free_ports
 from broker.config import single_node
 from broker.network.listener import ListenError
 from broker.version import VERSION, describe
+from chronik._base.errors import DataDirectoryError, FlushError, InvariantError
 from cli import start as start_module
 from cli.app import app
 from cli.config import load, node_config
@@ -29,7 +30,6 @@ from cli.main import START_FLAGS, main, parse_simple_start, with_default_command
 from cli.start import notify_ready, prepare_directory
 from cli.testing.ports import Reservation
 from raft.transport.options import TransportError
-from wal.errors import DataDirectoryError, FlushError, InvariantError
 
 ROOT = Path(__file__).resolve().parents[3]
 

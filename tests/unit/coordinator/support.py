@@ -17,10 +17,10 @@ from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.machine import Machine
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.partition.api import AppendResult
-from broker.records.batch import prepared_batches, stamp
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import prepared_batches, stamp
 from tests.clock import ManualClock
 
 WALL_MS = 1_700_000_000_000

@@ -8,10 +8,10 @@ import pytest
 
 from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.consumer.heartbeat import Heartbeat, heartbeat
-from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import GROUP_KINDS
 from broker.partition.api import AppendResult
+from chronik._kafka.errors import ErrorCode
 from tests.unit.coordinator.support import CONFIG, TOPIC_ID, Answer, Groups, assignment
 
 FIRST, SECOND = (TOPIC_ID, 0), (TOPIC_ID, 1)

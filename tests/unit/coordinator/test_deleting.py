@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from broker.coordinator.groups.deleting import STEP_BYTES, STEP_OFFSETS, Deleter
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 from tests.unit.coordinator.support import CONFIG, TOPIC_ID, Answer, Groups, subscription
 from tests.unit.coordinator.test_offsets import marker
 

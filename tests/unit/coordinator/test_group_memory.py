@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from broker.coordinator.groups import machine
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 from tests.unit.coordinator.support import TOPIC_ID, Groups
 
 LONGEST = {"session_ms": 1_800_000, "rebalance_ms": 2**31 - 1}

@@ -7,8 +7,8 @@ import pytest
 from broker.coordinator.groups.config import MEMBERS_MAX, GroupConfig
 from broker.coordinator.groups.group import Group
 from broker.coordinator.groups.members import JoinRequest, JoinResult, Protocol
-from broker.errors import ErrorCode
 from broker.serving.large_requests import TOGETHER_MAX
+from chronik._kafka.errors import ErrorCode
 from tests.unit.coordinator.support import Groups, subscription
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.coordinator.groups import machine, offsets
-from broker.errors import ErrorCode
 from broker.io.steps import SEND, TURN
+from chronik._kafka.errors import ErrorCode
 from tests.unit.coordinator.support import Answer, Groups
 from tests.unit.coordinator.test_offsets import marker
 from tests.unit.security.test_acls import steps

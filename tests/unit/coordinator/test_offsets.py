@@ -12,11 +12,11 @@ from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
-from broker.errors import ErrorCode, KafkaError
 from broker.io.steps import LOOK, TURN
-from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, subscription
 
 DAY_MS = 86_400_000

@@ -7,10 +7,10 @@ import pytest
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.renewal import KEYS_AT_ONCE, STEP_RECORDS
 from broker.coordinator.transactions.records import decode_key
-from broker.errors import ErrorCode
 from broker.partition.config import TopicConfig
-from broker.records.reader import read_batches
 from broker.replicas.retention import Retention
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import read_batches
 from tests.unit.coordinator.support import Answer, Groups
 from tests.unit.coordinator.test_offsets import marker
 from tests.unit.coordinator.transaction_world import Client, World

@@ -6,9 +6,9 @@ import pytest
 
 from broker.coordinator.runtime.machine import Applied, LostError, Outcome, Write
 from broker.coordinator.runtime.shard import APPENDED_TOGETHER_MAX, RUN_PER_TURN, Shard
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import MemoryBudget
-from broker.records.reader import read_batches
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.reader import read_batches
 from tests.clock import ManualClock
 from tests.unit.coordinator.support import Replicas
 

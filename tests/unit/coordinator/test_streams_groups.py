@@ -8,8 +8,8 @@ from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.groups.streams.heartbeat import Caller, copies_of, heartbeat
 from broker.coordinator.groups.streams.member import Copy, Role
 from broker.coordinator.groups.streams.topology import StatusCode
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.streams_group_heartbeat import Endpoint
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.streams_group_heartbeat import Endpoint
 from tests.unit.coordinator.support import Answer
 from tests.unit.coordinator.test_consumer_groups import Consumers
 from tests.unit.coordinator.topologies import heartbeat_request, part, topology

@@ -13,8 +13,8 @@ from broker.coordinator.transactions import machine
 from broker.coordinator.transactions.machine import Answer, ProducerIdNeededError, TransactionMachine
 from broker.coordinator.transactions.records import decode_key, decode_value, encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_EXHAUSTED, EPOCH_MAX, Transaction, TransactionState
-from broker.errors import ErrorCode
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
 
 S = TransactionState
 TX = "tx"

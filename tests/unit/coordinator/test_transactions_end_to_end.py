@@ -15,13 +15,13 @@ from broker.coordinator.transactions.machine import Answer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver
 from broker.coordinator.transactions.records import encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, TransactionState
-from broker.errors import ErrorCode
 from broker.io.steps import CHANGE
 from broker.metadata.image import MetadataImage, TrashedTopic
 from broker.partition.verification import TransactionGate
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, Client, World
 
 SEEDS = 40

@@ -2,7 +2,7 @@
 
 from broker.coordinator.groups.streams.heartbeat import task_ids
 from broker.coordinator.groups.streams.member import Role
-from broker.protocol._generated.streams_group_heartbeat import (
+from chronik._kafka.protocol._generated.streams_group_heartbeat import (
     CopartitionGroup,
     KeyValue,
     StreamsGroupHeartbeatRequest,

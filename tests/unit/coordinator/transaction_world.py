@@ -16,16 +16,16 @@ from broker.coordinator.transactions.markers import MarkerReceiver, SenderParts
 from broker.coordinator.transactions.service import ServiceParts, TransactionService
 from broker.coordinator.transactions.state import IDLE, TopicPartition
 from broker.coordinator.transactions.wire import Reply
-from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.partition.api import AppendResult
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
-from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
-from broker.records.builder import build_batch
-from broker.records.control import markers_of
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import markers_of
+from chronik._kafka.records.reader import Record, read_batches
 from tests.clock import ManualClock
 from tests.unit.partition.fakes import FakeGroup
 from wal.entry import Entry, EntryKind, GroupId, group_id

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from broker.protocol.errors import ProtocolError
+from chronik._kafka.protocol.errors import ProtocolError
 from tests.fuzz.sessions import Attack, Session
 from tests.fuzz.typed import SERVED, typed
 from tests.fuzz.values import BEYOND, HONEST, STABLE, Known

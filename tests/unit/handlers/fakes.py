@@ -13,7 +13,6 @@ from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import InternalTopics
 from broker.coordinator.transactions.machine import Answer as TransactionAnswer
 from broker.coordinator.transactions.state import Transaction
-from broker.errors import ErrorCode, KafkaError
 from broker.io.tasks import Tasks
 from broker.memory import MemoryBudget
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
@@ -33,14 +32,15 @@ from broker.network.stats import NetworkStats
 from broker.node.apis import register_all
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.context import PartitionContext
-from broker.protocol.api_keys import APIS
-from broker.security.acls import Acl, AclFilter
 from broker.security.session import Session
 from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
 from broker.shares.calls import Peers
 from broker.shares.context import ShareContext
 from broker.shares.service import ShareService
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.security.acls import Acl, AclFilter
 from tests.clock import ManualClock
 from tests.conditions import until
 from wal.entry import GroupId, group_id

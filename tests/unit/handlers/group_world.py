@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
-from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from broker.protocol._generated.offset_commit import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from broker.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
-from broker.records.batch import prepared_batches, stamp
+from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from chronik._kafka.records.batch import prepared_batches, stamp
 from tests.clock import ManualClock
 from tests.unit.coordinator.support import subscription
 from tests.unit.handlers.fakes import Client, World, decode_answer

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 from tests.unit.handlers.fakes import World
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.transactions.machine import Answer
-from broker.errors import ErrorCode
-from broker.protocol._generated.add_partitions_to_txn import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopic,

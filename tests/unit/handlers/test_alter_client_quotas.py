@@ -2,10 +2,10 @@
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import alter_client_quotas as m
-from broker.security.acls import Operation, Resource
-from broker.security.quotas import CONNECTIONS, FETCH, PRODUCE, REQUEST_TIME
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import alter_client_quotas as m
+from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.security.quotas import CONNECTIONS, FETCH, PRODUCE, REQUEST_TIME
 
 RIGHTS = [({"entries": [{"entity": [{"entity_type": "user", "entity_name": "ann"}]}]}, [(Operation.ALTER_CONFIGS, Resource.CLUSTER)])]
 ANN = (("user", "ann"),)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import alter_configs as legacy
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import alter_configs as legacy
 from tests.unit.handlers.fakes import World
 
 

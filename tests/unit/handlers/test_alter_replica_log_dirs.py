@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.alter_replica_log_dirs import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,

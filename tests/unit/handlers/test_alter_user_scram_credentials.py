@@ -4,25 +4,25 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.handlers import describe_user_scram_credentials
 from broker.handlers.alter_user_scram_credentials import CHANGES_MAX
 from broker.io.steps import advance
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import AlterCredentials
 from broker.metadata.records import CredentialChanged
-from broker.protocol._generated.alter_user_scram_credentials import (
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from broker.protocol._generated.describe_user_scram_credentials import (
+from chronik._kafka.protocol._generated.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     UserName,
 )
-from broker.security.credentials import SHA_256, SHA_512, is_password, new_credential, salted_password
+from chronik._kafka.security.credentials import SHA_256, SHA_512, is_password, new_credential, salted_password
 from tests.unit.handlers.fakes import World
 
 

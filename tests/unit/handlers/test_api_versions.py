@@ -6,9 +6,9 @@ import struct
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from tests.unit.handlers.fakes import World
 
 

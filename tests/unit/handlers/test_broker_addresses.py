@@ -5,12 +5,13 @@ from msgspec import structs
 
 from broker.metadata.advertised import ClientHosts, own_address
 from broker.metadata.image import BrokerImage
-from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from broker.security.acls import Operation, Permission, Resource, Rights
+from broker.security.acls import Rights
+from chronik._base.address import canonical_host
+from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.security.acls import Operation, Permission, Resource
 from cli.config import load, node_config
-from raft.address import canonical_host
 from tests.unit.handlers.fakes import World
 from tests.unit.security.test_acls import acl, rules
 

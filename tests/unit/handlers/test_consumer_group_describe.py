@@ -2,10 +2,10 @@
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.consumer_group_describe import ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse
-from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.consumer_group_describe import ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse
+from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.handlers.group_world import stable_member
 from tests.unit.handlers.test_consumer_group_heartbeat import beat
 

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import GROUP_KINDS
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
-from broker.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
-from broker.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
-from broker.security.acls import Operation, Resource
 from broker.settings import broker_settings
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
+from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.group_world import EVENTS_ID, commit
 
 RIGHTS = [({"group_id": "g", "subscribed_topic_names": ["events"]}, [(Operation.READ, Resource.GROUP), (Operation.DESCRIBE, Resource.TOPIC)])]

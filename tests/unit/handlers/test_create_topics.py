@@ -6,16 +6,16 @@ from collections.abc import Iterable, Mapping
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.create_topics import (
+from broker.serving.topic_settings import DescribedSetting, SettingsView
+from broker.settings import TOPIC_SETTINGS
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from broker.serving.topic_settings import DescribedSetting, SettingsView
-from broker.settings import TOPIC_SETTINGS
 from tests.unit.handlers.fakes import World
 
 

@@ -5,16 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.builder import image_records
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.users import AlterCredentials
 from broker.metadata.records import CredentialChanged, encode_records
-from broker.security.acls import Operation, Resource
-from broker.security.credentials import PLAIN, SHA_256, SHA_512
 from broker.security.delegation import SECRET_KEY
 from broker.settings import broker_settings
-from client.login import Login
+from chronik._kafka.client.login import Login
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512
 from tests.unit.handlers.fakes import World
 from tests.unit.handlers.test_permissions import allow, build, message
 from tests.unit.handlers.test_sasl_authenticate import ANN, log_in, works

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.delete_records import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsResponse,

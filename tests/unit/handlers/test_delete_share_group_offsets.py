@@ -2,13 +2,13 @@
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
-from broker.protocol._generated.delete_groups import DeleteGroupsRequest
-from broker.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic
-from broker.security.acls import Operation, Resource
 from broker.settings.broker import KEEP_DELETED
 from broker.shares.acknowledgements import Verdict
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_groups import DeleteGroupsRequest
+from chronik._kafka.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.shares.bench import Bench
 
 RIGHTS = [({"group_id": "g", "topics": [{"topic_name": "events"}]}, [(Operation.DELETE, Resource.GROUP), (Operation.READ, Resource.TOPIC)])]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
 from tests.unit.handlers.fakes import World
 
 ID = b"events".ljust(16, b"\0")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.describe_client_quotas import ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_client_quotas import ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse
 
 ENTITIES = [(("user", "ann"),), (("user", None),), (("client-id", "c"), ("user", "ann")), (("ip", "::1"),)]
 

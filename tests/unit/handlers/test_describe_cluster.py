@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from tests.unit.handlers.fakes import World
 
 

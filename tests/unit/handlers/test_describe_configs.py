@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers import describe_configs
-from broker.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from tests.unit.handlers.fakes import World
 
 

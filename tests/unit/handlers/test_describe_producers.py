@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.producers import ProducerDescription
-from broker.protocol._generated.describe_producers import DescribeProducersRequest, DescribeProducersResponse, TopicRequest
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_producers import DescribeProducersRequest, DescribeProducersResponse, TopicRequest
 from tests.unit.handlers.fakes import World
 
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.describe_quorum import (
+from broker.serving.broker import QuorumMember, QuorumStatus
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumRequestPartitionData,
     DescribeQuorumRequestTopicData,
     DescribeQuorumResponse,
 )
-from broker.serving.broker import QuorumMember, QuorumStatus
 from tests.unit.handlers.fakes import World
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.describe_topic_partitions import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from broker.coordinator.transactions.state import Transaction, TransactionState
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
 from tests.unit.handlers.fakes import World
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers import elect_leaders
 from broker.io.steps import LOOK
-from broker.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, PartitionResult, TopicPartitions
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse, PartitionResult, TopicPartitions
 from tests.unit.handlers.fakes import World, decode_answer
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.coordinator.transactions.machine import Answer
-from broker.errors import ErrorCode
-from broker.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
 from tests.unit.handlers.fakes import World
 
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers import fetch
 from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
 
 

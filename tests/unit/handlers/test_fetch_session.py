@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
-from broker.protocol.fetch import FetchPartition, FetchRequest
 from broker.serving.fetch_session import FetchSessionCache
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.fetch import FetchPartition, FetchRequest
 
 
 def test_sessions_and_partitions_in_the_cache_are_limited() -> None:

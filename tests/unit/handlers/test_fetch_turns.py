@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers.fetch import COPIED_BYTES, NO_ROOM_MS, PARTITION_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX
 from broker.network.connection import AROUND_NS
 from broker.network.turns import TURN_NS
 from broker.partition.api import CHUNKS_MAX, ReadResult
-from broker.protocol._generated.fetch import FetchResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import FetchResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.test_fetch import flat, log, put, request
 

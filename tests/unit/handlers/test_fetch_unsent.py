@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers.fetch import GRANTED_BYTES, UNSENT_BYTES
 from broker.partition.api import ReadResult
+from chronik._kafka.errors import ErrorCode
 from tests.unit.handlers.test_fetch import log, put, request
 
 MIB = 1 << 20

@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from broker.coordinator.runtime.internal_topics import InternalTopics
-from broker.errors import ErrorCode, KafkaError
 from broker.handlers.find_coordinator import FORGET_MS, OUTAGE_MS
 from broker.metadata.image import BrokerImage
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import SETTINGS, TOPIC, GroupWorld
 

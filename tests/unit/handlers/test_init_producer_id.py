@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.coordinator.transactions.machine import Answer
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from tests.unit.handlers.fakes import World
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
-from broker.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from broker.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
+from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from chronik._kafka.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
 from tests.unit.coordinator.support import subscription
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, join, joined_member, stable_member

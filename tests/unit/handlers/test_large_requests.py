@@ -10,22 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.errors import ErrorCode
 from broker.handlers.describe_topic_partitions import TOPICS_MAX
 from broker.metadata.image import BrokerImage
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated import (
-    add_partitions_to_txn,
-    alter_replica_log_dirs,
-    delete_groups,
-    describe_topic_partitions,
-    list_groups,
-    list_offsets,
-    metadata,
-    offset_fetch,
-)
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from broker.protocol.errors import ProtocolError
 from broker.serving.api import ANY_SIZE, ELEMENTS
 from broker.serving.codec_thread import INLINE_BYTES
 from broker.serving.large_requests import (
@@ -40,6 +27,19 @@ from broker.serving.large_requests import (
     split,
 )
 from broker.serving.turns import RankedLock
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import (
+    add_partitions_to_txn,
+    alter_replica_log_dirs,
+    delete_groups,
+    describe_topic_partitions,
+    list_groups,
+    list_offsets,
+    metadata,
+    offset_fetch,
+)
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.protocol.errors import ProtocolError
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
 from tests.unit.handlers.fakes import World
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from broker.coordinator.groups.machine import GroupListing
 from broker.io.steps import TURN
-from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
+from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, stable_member
 

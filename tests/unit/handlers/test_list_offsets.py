@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers.list_offsets import LOOKUPS_MAX
-from broker.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 from tests.unit.handlers.fakes import World, batch, decode_answer
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.protocol._generated.list_partition_reassignments import (
+from chronik._kafka.protocol._generated.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     ListPartitionReassignmentsTopics,

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from broker.coordinator.transactions.state import Transaction, TransactionState
-from broker.errors import ErrorCode, KafkaError
 from broker.handlers import list_transactions
-from broker.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse
 from tests.unit.handlers.fakes import World
 
 

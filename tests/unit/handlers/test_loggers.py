@@ -5,8 +5,8 @@ import logging
 import pytest
 
 from broker.io.log_levels import TARGETS
-from broker.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
-from broker.protocol._generated.incremental_alter_configs import AlterableConfig, IncrementalAlterConfigsResponse
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
+from chronik._kafka.protocol._generated.incremental_alter_configs import AlterableConfig, IncrementalAlterConfigsResponse
 from tests.unit.handlers.fakes import World
 from tests.unit.handlers.test_incremental_alter_configs import build_request
 

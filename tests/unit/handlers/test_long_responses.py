@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.io.steps import TURN
 from broker.partition.producers import ProducerDescription
-from broker.protocol._generated import (
+from broker.serving import large_requests, long_responses
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import (
     add_partitions_to_txn,
     describe_groups,
     describe_producers,
@@ -21,8 +22,7 @@ from broker.protocol._generated import (
     offset_fetch,
     sync_group,
 )
-from broker.protocol.message import Message
-from broker.serving import large_requests, long_responses
+from chronik._kafka.protocol.message import Message
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import GroupWorld, joined_member

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.acls import AT_ONCE_MAX, CreateAcls
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.handlers.test_delegation_tokens import TokenWorld
 from tests.unit.handlers.test_permissions import allow
 

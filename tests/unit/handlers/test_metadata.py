@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import BrokerImage
 from broker.metadata.operations.operations import NewTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.unit.handlers.fakes import World, decode_answer
 
 ID = b"events".ljust(16, b"\0")

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import ReadResult
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 
 AS_FOLLOWER = 77
 

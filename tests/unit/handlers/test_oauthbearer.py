@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from broker.config import ListenerConfig
-from broker.errors import ErrorCode
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest
-from broker.security.credentials import OAUTHBEARER
 from broker.security.mechanism import LoginError
 from broker.serving.mechanisms.oauthbearer import parse_message
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest
+from chronik._kafka.security.credentials import OAUTHBEARER
 from tests.conditions import until
 from tests.issuer import LocalIssuer
 from tests.unit.handlers.test_sasl_authenticate import authenticate, handshake, works, world

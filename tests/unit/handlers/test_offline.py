@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from broker.protocol._generated.describe_topic_partitions import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from broker.serving.nearest import nearest_reads
 from broker.settings.broker import REPLICA_SELECTOR
+from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from chronik._kafka.protocol._generated.describe_topic_partitions import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.unit.handlers.fakes import World
 
 

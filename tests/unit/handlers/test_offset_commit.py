@@ -6,19 +6,19 @@ import asyncio
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers.offset_commit import MOVE_WAIT_MS
 from broker.memory import MemoryBudget
-from broker.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
-from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
-from broker.protocol._generated.offset_commit import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
+from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from broker.protocol._generated.offset_fetch import (
+from chronik._kafka.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestTopic,
     OffsetFetchResponse,

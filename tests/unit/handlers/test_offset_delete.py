@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.offset_delete import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,

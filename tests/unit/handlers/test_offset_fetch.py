@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.offset_commit import (
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from broker.protocol._generated.offset_fetch import (
+from chronik._kafka.protocol._generated.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,

@@ -9,13 +9,14 @@ from typing import Any, NamedTuple, cast
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers import delete_acls, describe_acls
 from broker.node.apis import SERVED_APIS
-from broker.protocol.api_keys import ApiKey
-from broker.protocol.message import Structure
-from broker.security.acls import CLUSTER_NAME, Acl, Operation, Pattern, Permission, Resource, Rights
+from broker.security.acls import CLUSTER_NAME, Rights
 from broker.serving.authorization import DENIED
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.api_keys import ApiKey
+from chronik._kafka.protocol.message import Structure
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.handlers.fakes import World, batch
 from tests.unit.handlers.group_world import EVENTS_ID, GroupWorld
 

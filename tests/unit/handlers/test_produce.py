@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
 
 ID = b"events".ljust(16, b"\0")

@@ -8,12 +8,12 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from admin_api.metrics import text_lines
-from broker.errors import ErrorCode
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse
-from broker.protocol._generated.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
-from broker.protocol.primitives import write_uvarint
 from broker.serving.telemetry import otlp, store
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse
+from chronik._kafka.protocol._generated.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
+from chronik._kafka.protocol.primitives import write_uvarint
 
 
 def nested(number, content):

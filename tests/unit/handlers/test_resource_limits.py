@@ -7,18 +7,18 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.handlers import metadata
 from broker.handlers.fetch import PARTITIONS_PER_TURN
 from broker.handlers.produce import PARTITIONS_PER_TURN as APPENDED_PER_TURN
 from broker.memory import MemoryBudget
 from broker.partition.api import AppendResult, ReadResult
-from broker.protocol import produce as produce_codec
-from broker.protocol._generated.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from broker.protocol.produce import PARTITIONS_FREE
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol import produce as produce_codec
+from chronik._kafka.protocol._generated.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.protocol.produce import PARTITIONS_FREE
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
 
 MIB = 1024 * 1024

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, join, stable_member
 

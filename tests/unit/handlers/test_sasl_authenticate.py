@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 
 from broker.config import ListenerConfig
-from broker.errors import ErrorCode
 from broker.network.request import Request
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from broker.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from broker.security.credentials import PLAIN, SHA_256, SHA_512, new_credential
 from broker.serving.authentication import FRAME_BYTES_MAX
 from broker.serving.mechanisms import plain
 from broker.settings import broker_settings
-from client.login import Login, ScramClient, plain_token
+from chronik._kafka.client.login import Login, ScramClient, plain_token
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512, new_credential
 from tests.conditions import until
 from tests.unit.handlers.fakes import Client, World
 

@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasRequestEntryData, EntityData, OpData
-from broker.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from broker.security.acls import Operation, Resource
 from broker.shares.acknowledgements import Verdict
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasRequestEntryData, EntityData, OpData
+from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.group_world import EVENTS_ID
 from tests.unit.shares.bench import Bench, Member
 

@@ -1,10 +1,10 @@
 """ShareGroupDescribe (KIP-932)."""
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import GROUP_KINDS
-from broker.protocol._generated.share_group_describe import ShareGroupDescribeRequest, ShareGroupDescribeResponse
-from broker.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.share_group_describe import ShareGroupDescribeRequest, ShareGroupDescribeResponse
+from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.handlers.group_world import GroupWorld
 
 RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]

@@ -3,9 +3,9 @@
 from dataclasses import replace
 
 from broker.coordinator.groups.share.group import share_of
-from broker.errors import ErrorCode
-from broker.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
-from broker.security.acls import Operation, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.group_world import GroupWorld
 from tests.unit.shares.bench import Bench
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.streams_group_describe import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
-from broker.protocol._generated.streams_group_heartbeat import TaskOffset
-from broker.security.acls import Operation, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.streams_group_describe import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
+from chronik._kafka.protocol._generated.streams_group_heartbeat import TaskOffset
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.test_streams_group_heartbeat import ann_may, beat
 
 RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import GROUP_KINDS
-from broker.protocol._generated.streams_group_heartbeat import CopartitionGroup, StreamsGroupHeartbeatResponse
-from broker.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.streams_group_heartbeat import CopartitionGroup, StreamsGroupHeartbeatResponse
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.coordinator.topologies import heartbeat_request, part, topology
 from tests.unit.handlers.group_world import commit, stable_member
 

@@ -1,8 +1,8 @@
 """StreamsGroupTopologyDescriptionUpdate (key 93)."""
 
-from broker.errors import ErrorCode
-from broker.protocol._generated import streams_group_topology_description_update as wire
-from broker.security.acls import Operation, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import streams_group_topology_description_update as wire
+from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.test_streams_group_describe import describe
 from tests.unit.handlers.test_streams_group_heartbeat import beat
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld, joined_member
 

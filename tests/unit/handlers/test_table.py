@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from broker.node.apis import SERVED_APIS
-from broker.node.apis_page import REASONS, main, render
-from broker.protocol.api_keys import APIS
+from chronik._kafka.protocol.api_keys import APIS
+from tools.apis_page import REASONS, main, render
 
 
 @pytest.mark.interpreted("the page is made of docstrings of modules, which compiled ones do not have")
 def test_the_page_is_up_to_date() -> None:
-    assert main(["--check"]) == 0, "run python -m broker.node.apis_page"
+    assert main(["--check"]) == 0, "run python -m tools.apis_page"
 
 
 def test_every_api_key_is_listed_once() -> None:

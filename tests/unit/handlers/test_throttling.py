@@ -5,16 +5,16 @@ from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.network import buckets
 from broker.network.request import Request
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated.fetch import FetchResponse
-from broker.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
-from broker.protocol._generated.produce import ProduceResponse
-from broker.security.quotas import CONNECTIONS, FETCH, MUTATIONS, PRODUCE, REQUEST_TIME, Quota, quotas_of
 from broker.serving.address_limits import OVERRIDES, PER_IP, parse_overrides
 from broker.serving.throttle_time import set_throttle_time
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import FetchResponse
+from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
+from chronik._kafka.protocol._generated.produce import ProduceResponse
+from chronik._kafka.security.quotas import CONNECTIONS, FETCH, MUTATIONS, PRODUCE, REQUEST_TIME, Quota, quotas_of
 from tests.unit.handlers import test_fetch, test_produce
 from tests.unit.handlers.fakes import World, batch, decode_answer
 from tests.unit.handlers.test_permissions import ask

@@ -9,9 +9,9 @@ import pytest
 
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from broker.errors import ErrorCode, KafkaError
 from broker.handlers import txn_offset_commit
-from broker.protocol._generated.txn_offset_commit import (
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,

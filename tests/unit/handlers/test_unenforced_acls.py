@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.handlers import create_acls
 from broker.metadata.builder import DEFAULT_BROKER
 from broker.metadata.levels import RELEASE_0_3
 from broker.metadata.operations.draft import ItemResult
-from broker.protocol._generated.create_acls import AclCreation, CreateAclsRequest
 from broker.serving.authorization import NOT_ENFORCED
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.create_acls import AclCreation, CreateAclsRequest
 from tests.property.test_acls import by_resource
 from tests.unit.handlers.fakes import World
 from tests.unit.metadata.test_acls import acl

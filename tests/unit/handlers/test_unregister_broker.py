@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
 from tests.unit.handlers.fakes import World
 
 

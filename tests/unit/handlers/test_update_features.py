@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import FEATURE_LEVEL, GROUP_KINDS
 from broker.metadata.operations.operations import UseLevel
 from broker.metadata.operations.upgrade import FinalizeUpgrade
-from broker.protocol._generated.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
-from broker.security.acls import Operation, Resource
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
+from chronik._kafka.security.acls import Operation, Resource
 
 RIGHTS = [({"feature_updates": [{"feature": "transaction.version", "max_version_level": 2}]}, [(Operation.ALTER, Resource.CLUSTER)])]
 

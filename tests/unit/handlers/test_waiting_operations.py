@@ -4,7 +4,7 @@ import pytest
 
 from broker.coordinator.runtime.backlog import Backlog
 from broker.node.apis import SERVED_APIS
-from broker.protocol.api_keys import ApiKey
+from chronik._kafka.protocol.api_keys import ApiKey
 from tests.unit.handlers.group_world import GroupWorld
 from tests.unit.handlers.test_permissions import CASES, build
 

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
-from broker.protocol._generated.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse
-from broker.records.control import Marker
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+)
+from chronik._kafka.records.control import Marker
 from tests.unit.handlers.fakes import World
 
 

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from broker.io.disk import NodeDisk
-from wal.errors import FlushError
+from chronik._base.errors import FlushError
 
 
 class Flush:

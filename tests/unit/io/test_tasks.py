@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from broker.io.tasks import Tasks
-from wal.errors import InvariantError
+from chronik._base.errors import InvariantError
 
 
 @pytest.mark.parametrize(("error", "essential", "ends"), [(KeyError(), False, False), (KeyError(), True, True), (InvariantError("x"), False, True)])

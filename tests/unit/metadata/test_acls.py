@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import ACLS, CREDENTIALS
 from broker.metadata.operations.acls import ACLS_MAX, acls_are_enforced
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import AlterCredentials, ConfigChange, CreateAcls, DeleteAcls, RegisterBroker, SetConfigs
 from broker.metadata.records import CredentialChanged
-from broker.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
-from broker.security.credentials import SHA_512, Credential
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+from chronik._kafka.security.credentials import SHA_512, Credential
 from tests.unit.metadata.support import Replica, leading
 
 READ = Acl(Resource.TOPIC, "t", Pattern.LITERAL, "User:ann", "*", Operation.READ, Permission.ALLOW)

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.operations.controller import TIMEOUT_MS_MAX, Controller, SubmitResponse
 from broker.metadata.operations.operations import ConfigOp, NewTopic, RegisterBroker
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
 from tests.unit.metadata.support import MAX_BYTES, Replica, brokers

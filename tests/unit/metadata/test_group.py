@@ -12,11 +12,11 @@ import pytest
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.replication.group import SNAPSHOT_LOG_BYTES, MetaGroup, SnapshotLimits
 from broker.metadata.replication.snapshots import SnapshotFiles, SnapshotFileWriter
+from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Entry, group_id
-from wal.errors import DamageError, DataDirectoryError, DiskFullError
 from wal.filesystem import RealFileSystem
 from wal.snapshot import SnapshotStore
 

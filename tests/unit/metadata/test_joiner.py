@@ -13,7 +13,6 @@ import msgspec
 import pytest
 
 from broker.config import Seed
-from broker.errors import ErrorCode
 from broker.metadata.joining.bootstrap import Member
 from broker.metadata.joining.identity import Identity, IdentityStore, as_member, new_identity
 from broker.metadata.joining.joiner import (
@@ -29,12 +28,13 @@ from broker.metadata.joining.joiner import (
 )
 from broker.metadata.operations.controller import Controller, sleep
 from broker.metadata.operations.operations import RegisterBroker, StartTask
+from chronik._base.errors import DataDirectoryError
+from chronik._kafka.errors import ErrorCode
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import Replica
 from wal.entry import META_GROUP
-from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
 
 SEEDS = tuple(Seed(n, f"node{n}:9093") for n in (1, 2, 3))

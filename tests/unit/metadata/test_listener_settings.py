@@ -2,9 +2,9 @@
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.operations.operations import ConfigChange, RegisterBroker, SetConfigs
 from broker.metadata.records import AdvertisedListener
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import Replica
 
 

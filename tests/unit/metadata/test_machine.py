@@ -6,16 +6,16 @@ import logging
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations import machine as machine_module
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import AllocateProducerIds, CreateCluster, CreateTopics, DeleteTopics, NewTopic, TopicKey
 from broker.metadata.records import decode_records, encode_records
+from chronik._base.errors import InvariantError
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import MAX_BYTES, Replica, leading, topic_id
 from wal.entry import Entry, EntryKind
-from wal.errors import InvariantError
 
 
 def create(name: str, number: int, partitions: int = 1) -> CreateTopics:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from broker.errors import KafkaError
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.metadata.levels import GROUP_KINDS
@@ -10,6 +9,7 @@ from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import reset_duration_ms
+from chronik._kafka.errors import KafkaError
 
 METRICS, GROUP = 16, 32
 SESSION, LOWEST = "consumer.session.timeout.ms", "group.consumer.min.session.timeout.ms"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations import draft
 from broker.metadata.operations.draft import ControllerPolicy, OperationResult
@@ -30,6 +29,7 @@ from broker.metadata.operations.operations import (
 from broker.metadata.operations.topics import creation_steps
 from broker.metadata.planning.assignment import BrokerLoad
 from broker.metadata.topic_names import check_topic_name, folded
+from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import replica_of
 from tests.unit.metadata.support import Replica, leading, topic_id
 from wal.entry import META_TOPIC_ID, group_id

@@ -1,10 +1,10 @@
 """Quotas in the metadata."""
 
-from broker.errors import ErrorCode
 from broker.metadata.levels import QUOTAS
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import RegisterBroker
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import Replica
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.image import PartitionImage
 from broker.metadata.operations.operations import (
     AlterReassignments,
@@ -20,6 +19,7 @@ from broker.metadata.operations.operations import (
     TopicKey,
     UnregisterBroker,
 )
+from chronik._kafka.errors import ErrorCode
 from raft.core.replica_id import replica_of
 from tests.unit.metadata.support import Replica, leading, topic_id
 from wal.entry import group_id

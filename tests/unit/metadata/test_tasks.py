@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from broker.errors import ErrorCode
 from broker.metadata.builder import ENDED_TASKS_KEPT, image_records
 from broker.metadata.levels import TASKS
 from broker.metadata.operations.draft import ControllerPolicy
@@ -21,6 +20,7 @@ from broker.metadata.operations.operations import (
 from broker.metadata.planning.balance import plan_without
 from broker.metadata.records import PartitionMove, encode_records
 from broker.metadata.tasks import DECOMMISSION, DONE, REASSIGN, REPLACE, RESTART, limited_copies, progress_of
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import Replica, image_of, topic_id
 from wal.entry import group_id
 

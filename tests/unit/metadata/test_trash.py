@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.builder import image_records
 from broker.metadata.levels import TASKS, TRASH
 from broker.metadata.operations import trash as trash_operations
@@ -23,6 +22,7 @@ from broker.metadata.operations.operations import (
     UnregisterBroker,
 )
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.support import Replica, image_of, leading, topic_id
 from tests.unit.metadata.test_tasks import cluster
 

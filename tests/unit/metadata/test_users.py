@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.metadata.builder import image_records
 from broker.metadata.levels import CREDENTIALS, TASKS
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.operations.operations import AlterCredentials, ConfigChange, RegisterBroker, SetConfigs
 from broker.metadata.operations.users import USERS_MAX
 from broker.metadata.records import CredentialChanged
-from broker.security.credentials import SHA_256, SHA_512, Credential
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.credentials import SHA_256, SHA_512, Credential
 from tests.unit.metadata.support import Replica, leading
 
 

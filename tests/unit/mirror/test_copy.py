@@ -5,19 +5,19 @@ from random import Random
 import msgspec
 import pytest
 
-from broker.errors import ErrorCode
 from broker.mirror.comparing import Comparison, compare_batches
 from broker.mirror.copy import Copy
 from broker.mirror.source import Leader
 from broker.partition.config import TopicConfig
 from broker.partition.copy_state import PROMOTED, SEALED, CopyState
 from broker.partition.state import encode_command
-from broker.protocol._generated.fetch import PartitionData
-from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch, gap_batch, seal
-from broker.records.control import Marker, marker_batch, read_marker
-from broker.records.copied import DamagedBatchError, RunLimits, UnusableBatchError, next_run
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch, gap_batch, seal
+from chronik._kafka.records.control import Marker, marker_batch, read_marker
+from chronik._kafka.records.copied import DamagedBatchError, RunLimits, UnusableBatchError, next_run
+from chronik._kafka.records.reader import Record, read_batches
 from tests.unit.partition.fakes import Replica, idempotent
 
 LIMITS = RunLimits(300, 3, 1000)

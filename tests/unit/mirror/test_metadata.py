@@ -4,7 +4,6 @@ import pytest
 
 from broker.coordinator.groups.offsets import COPIED_EPOCH
 from broker.coordinator.groups.records import StoredOffset
-from broker.errors import KafkaError
 from broker.metadata.builder import image_records
 from broker.metadata.levels import MIRRORS
 from broker.metadata.mirrors import Mirror, SourceAccess
@@ -23,10 +22,11 @@ from broker.metadata.operations.operations import (
 from broker.metadata.records import AclsChanged, FeatureLevelRaised, decode_records, encode_records
 from broker.mirror.groups import replaces
 from broker.mirror.settings import settings_of_copy
-from broker.protocol._generated.describe_configs import DescribeConfigsResourceResult
-from broker.security.acls import Acl
-from broker.security.logging_in import Login, bearer_message
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, broker_settings
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
+from chronik._kafka.security.acls import Acl
+from chronik._kafka.security.logging_in import Login, bearer_message
 from cli.ctl.client_properties import read_access
 from cli.records import _metadata
 from tests.unit.metadata.support import brokers, image_of, topic_id

@@ -4,12 +4,12 @@ from math import inf
 
 import pytest
 
-from broker.network.client_session import ClientSession, LoginRefusedError
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from broker.protocol._generated.sasl_authenticate import SaslAuthenticateResponse
-from broker.protocol._generated.sasl_handshake import SaslHandshakeResponse
-from broker.protocol.headers import decode_request_header
-from broker.security.logging_in import Login
+from chronik._kafka.client_session import ClientSession, LoginRefusedError
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateResponse
+from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeResponse
+from chronik._kafka.protocol.headers import decode_request_header
+from chronik._kafka.security.logging_in import Login
 
 
 def log_in(mechanism, *answers):

@@ -10,7 +10,7 @@ import pytest
 from broker.network.connection import TURN_SHARE_NS, Connection
 from broker.network.limits import ConnectionLimits
 from broker.network.request import NEVER_FLEXIBLE, Request, Route
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from tests.unit.handlers.fakes import Client, World
 from tests.unit.network.server import FETCH, METADATA, PRODUCE, Server
 

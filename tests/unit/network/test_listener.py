@@ -17,9 +17,9 @@ from broker.network.listener import KafkaListener, ListenError
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.node.apis import register_all
-from broker.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from broker.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from broker.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from tests.conditions import until
 from tests.unit.handlers.fakes import FakeBroker, batch, decode_answer
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from broker.errors import ErrorCode
 from broker.network.phases import SAMPLE_EVERY, Sampler
 from broker.network.request import Request, Route
+from chronik._kafka.errors import ErrorCode
 
 MS = 1_000_000
 ROUTE = Route(0, "Produce", (3, 9), 9, lambda request: None)

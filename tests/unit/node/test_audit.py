@@ -8,13 +8,13 @@ from types import SimpleNamespace as Fake
 import pytest
 
 from broker.config import AuditConfig
-from broker.errors import ErrorCode, KafkaError
 from broker.io import audit
 from broker.node.apis import SERVED_APIS
-from broker.protocol.api_keys import APIS, ApiKey
 from broker.serving.auditing import audited, is_audited
 from broker.serving.permissions import OPEN
 from broker.serving.summary import HIDDEN, MORE, VALUES_MAX, summary
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol.api_keys import APIS, ApiKey
 from tests.processes import wait_until
 
 API = SERVED_APIS[ApiKey.UNREGISTER_BROKER]

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from broker.errors import ErrorCode
 from broker.metadata.operations.operations import RegisterBroker
 from broker.node.older_copy import Remembered
+from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.test_tasks import cluster
 from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import LeaderTable
 from broker.node.administration.operations import Operations
 from broker.node.parts.refused import Refused
+from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import META_GROUP, GroupId, group_id
 
 ORDERS = b"o" * 16

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from broker.config import MIB, single_node
-from broker.errors import KafkaError
 from broker.settings.broker import BROKER_SETTINGS, REPLACE_AFTER
 from broker.settings.definition import parse
+from chronik._kafka.errors import KafkaError
 from cli.config import ConfigError, load, node_config
 from cli.exits import StartError
 from cli.start import prepare_directory

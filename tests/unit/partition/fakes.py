@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 
 import crc32c
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.appending import GAP_GRACE_MS
 from broker.partition.config import TopicConfig
@@ -14,8 +13,9 @@ from broker.partition.partition import Partition, PartitionContext
 from broker.partition.read_cache import ReadCache
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES
 from broker.partition.verification import Verify
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from raft.api import Proposal, ReplicaStatus
 from tests.clock import ManualClock
 from wal.api import AppliedState, SegmentSummary

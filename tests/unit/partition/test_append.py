@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.appending import ENTRY_BATCHES_MAX
 from broker.partition.config import TopicConfig
-from broker.records.batch import HEADER
-from broker.records.reader import read_batch, read_batches
+from chronik._base.errors import InvariantError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER
+from chronik._kafka.records.reader import read_batch, read_batches
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
-from wal.errors import InvariantError
 
 
 @pytest.fixture
@@ -130,8 +130,8 @@ def test_pending_bytes_are_limited(leader: Replica) -> None:
 
 
 def test_transactional_batch_without_coordinator_is_refused(leader: Replica) -> None:
-    from broker.records.builder import build_batch
-    from broker.records.reader import Record
+    from chronik._kafka.records.builder import build_batch
+    from chronik._kafka.records.reader import Record
 
     records = build_batch([Record(0, 1, None, b"")], producer=(1, 0, 0), attributes=0x10)
     assert leader.append(records)[0].error is ErrorCode.INVALID_TXN_STATE

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.cleaning.compaction import CleaningError, Compaction, Plan
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.partition.config import TopicConfig
-from broker.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, TRANSACTIONAL_BIT
-from broker.records.builder import build_batch, seal
-from broker.records.control import Marker, marker_batch
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch, seal
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.reader import Record, read_batches
 from tests.unit.partition.fakes import Replica
 from wal.entry import EntryKind
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import KafkaError
 from broker.partition.config import MAX_ENTRY_BYTES, TopicConfig
 from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS
 from broker.settings.definition import parse
+from chronik._kafka.errors import KafkaError
 
 
 def test_defaults_are_kafkas() -> None:

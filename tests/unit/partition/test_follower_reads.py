@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode
 from tests.unit.partition.fakes import Replica, batch
 
 

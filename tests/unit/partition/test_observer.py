@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult
 from broker.partition.observer import join_state, split_state
 from broker.partition.partition import Partition, PartitionContext
-from broker.records.builder import build_batch
-from broker.records.reader import Record, read_batches
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, read_batches
 from tests.unit.partition.fakes import TOPIC_ID, Replica
 from wal.api import AppliedState
 from wal.entry import Buffer
-from wal.errors import DamageError
 
 
 class Watcher:

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition import preparing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.preparing import Preparer
-from broker.records import expansion
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records import expansion
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.clock import ManualClock
 from tests.unit.partition.fakes import Replica, batch
 
@@ -49,8 +49,8 @@ def test_other_topics_accept_null_keys() -> None:
 
 
 def test_compacted_topic_checks_the_record_count(compacted: Replica) -> None:
-    from broker.records.batch import HEADER
-    from broker.records.builder import seal
+    from chronik._kafka.records.batch import HEADER
+    from chronik._kafka.records.builder import seal
 
     for codec in (0, 1):
         wrong = keyed(b"a", b"b", b"c", codec=codec)

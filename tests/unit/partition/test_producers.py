@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition import producers
 from broker.partition.appending import GAP_GRACE_MS
 from broker.partition.config import TopicConfig
 from broker.partition.expiry import CHECK_INTERVAL_MS, ProducerExpiry, fair_share
 from broker.settings.schemas import BY_TOPIC, SchemaRules
+from chronik._kafka.errors import ErrorCode
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
 

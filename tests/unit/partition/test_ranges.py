@@ -7,12 +7,12 @@ import pytest
 from broker.partition.cleaning.scope import Scope, scope_of
 from broker.partition.config import TopicConfig
 from broker.partition.reading import EMPTY_READS_MAX
-from broker.records.batch import walk_header
-from broker.records.reader import read_batches
+from chronik._base.errors import InvariantError
+from chronik._kafka.records.batch import walk_header
+from chronik._kafka.records.reader import read_batches
 from tests.unit.partition.fakes import Replica, batch
 from wal.api import SegmentSummary
 from wal.entry import range_entry
-from wal.errors import InvariantError
 
 
 def test_a_state_from_inside_a_range_continues_at_its_end():

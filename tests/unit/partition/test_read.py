@@ -6,15 +6,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.api import ReadResult
 from broker.partition.state import LogStart, decode_state, encode_command
-from broker.records.reader import read_batches
+from chronik._base.errors import DamageError, InvariantError
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import read_batches
 from raft.api import Proposal
 from tests.unit.partition.fakes import FakeLog, FakeReadJob, Replica, batch, idempotent
 from wal.api import AppliedState
 from wal.entry import Entry, EntryKind
-from wal.errors import DamageError, InvariantError
 
 T = 1_700_000_000_000
 
@@ -348,7 +348,7 @@ class TestListOffsets:
     def test_undecodable_batch_returns_its_base_offset(self, log: Replica) -> None:
         bad = batch(4, T + 300, 4)
         bad[70:] = b"\x00" * (len(bad) - 70)
-        from broker.records.builder import seal
+        from chronik._kafka.records.builder import seal
 
         seal(bad)
         log.produce(bad)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.config import TopicConfig
 from broker.partition.retention import entries_bytes
 from broker.partition.rolling import EMPTIED_BYTES_MIN, Rolling
+from chronik._kafka.errors import ErrorCode
 from tests.unit.partition.fakes import TOPIC_ID, Replica, batch, idempotent
 from wal.api import SegmentSummary
 from wal.entry import group_id

@@ -4,13 +4,13 @@ import random
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.disk_reads import RUNNING_MAX, SHARERS_MAX
 from broker.partition.read_cache import ENTRY_OVERHEAD_BYTES, IDLE_MS, RESTING_BYTES, ReadCache
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode
 from tests.clock import ManualClock
 from tests.unit.partition.fakes import FakeLog, Replica, batch
 from wal.entry import Entry, EntryKind
-from wal.errors import DamageError
 
 GROUP = FakeLog().group_id
 MIB = bytes(1 << 20)

@@ -7,16 +7,16 @@ import msgspec
 import pytest
 import zstandard
 
-from broker.errors import ErrorCode
 from broker.partition.cleaning.scope import scope_of
 from broker.partition.config import TopicConfig
 from broker.partition.partition import MAX_TIMESTAMP
 from broker.partition.state import decode_state
-from broker.records.batch import HEADER_BYTES, check_batches, stamp
-from broker.records.builder import build_batch, rebuilt
-from broker.records.compression import Codec, compress
-from broker.records.control import Marker
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER_BYTES, check_batches, stamp
+from chronik._kafka.records.builder import build_batch, rebuilt
+from chronik._kafka.records.compression import Codec, compress
+from chronik._kafka.records.control import Marker
+from chronik._kafka.records.reader import Record, read_batches
 from raft.api import Proposal
 from tests.unit.partition.fakes import Replica
 from tests.unit.replicas.test_retention import HOUR, INTERVAL_MS, World

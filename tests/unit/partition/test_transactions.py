@@ -6,15 +6,15 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.state import decode_state
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionQuestion
-from broker.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
-from broker.records.builder import build_batch
-from broker.records.control import Marker, markers_of
-from broker.records.reader import Record, read_batches
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, markers_of
+from chronik._kafka.records.reader import Record, read_batches
 from tests.unit.partition.fakes import Replica, batch, idempotent
 
 Answered = Callable[[ErrorCode, str], None]

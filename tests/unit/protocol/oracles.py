@@ -16,9 +16,9 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-from broker.protocol.api_table import SERVED
-from broker.protocol.generator.catalogue import GENERATED, Pair, generate, load
-from broker.protocol.generator.schema import EMPTY_STRUCT, Field, MessageSchema, StructLayout, layout_of
+from chronik._kafka.protocol.api_table import SERVED
+from tools.codec.catalogue import GENERATED, Pair, generate, load
+from tools.codec.schema import EMPTY_STRUCT, Field, MessageSchema, StructLayout, layout_of
 
 # Keys that come after the ones served now: groups, transactions, administration, and some that only kio defines.
 NEXT_KEYS = (8, 9, 10, 11, 12, 13, 14, 15, 16, 21, 24, 25, 26, 28, 33, 34, 35, 42, 43, 44, 45, 46, 47, 55, 61, 65, 66, 74, 75)
@@ -48,11 +48,11 @@ def _further_modules() -> Path:
 
 @functools.cache
 def our_class(schema: MessageSchema) -> Any:
-    from broker.protocol.generator.module import file_name
+    from tools.codec.module import file_name
 
     name = file_name(schema).removesuffix(".py")
     if schema.api_key in SERVED:
-        module = importlib.import_module(f"broker.protocol._generated.{name}")
+        module = importlib.import_module(f"chronik._kafka.protocol._generated.{name}")
     else:
         module = importlib.import_module(f"{_further_modules().name}.{GENERATED}.{name}")
     return getattr(module, schema.name)
@@ -269,7 +269,7 @@ def _kio_fields(cls: Any) -> dict[str, Any]:
 
 
 def _to_kio(cls: Any, of: StructLayout, tree: dict[str, Any]) -> Any:
-    from broker.protocol.generator.kio_source import _unwrap
+    from tools.codec.kio_source import _unwrap
 
     fields = _kio_fields(cls)
     values = {}

@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from broker.protocol.api_keys import APIS, ApiKey
-from broker.protocol.generator import kafka_json
-from broker.protocol.generator.__main__ import FOLDER, main
-from broker.protocol.generator.catalogue import served_keys
-from broker.protocol.generator.module import write_module
-from broker.protocol.generator.schema import NEVER, NO_LAST, SchemaError, Versions, layout_of, min_size, snake
+from chronik._kafka.protocol.api_keys import APIS, ApiKey
 from tests.unit.protocol.oracles import catalogue
+from tools.codec import kafka_json
+from tools.codec.__main__ import FOLDER, main
+from tools.codec.catalogue import served_keys
+from tools.codec.module import write_module
+from tools.codec.schema import NEVER, NO_LAST, SchemaError, Versions, layout_of, min_size, snake
 
 
 def test_committed_modules_are_up_to_date():
@@ -98,7 +98,7 @@ def test_field_names(name, expected):
 
 def test_sources_agree_where_both_have_a_message():
     """Checks the conversion of kio's classes, which replace missing definitions of kafka-python."""
-    from broker.protocol.generator import kio_source
+    from tools.codec import kio_source
 
     for package in ("metadata", "create_topics", "describe_topic_partitions", "find_coordinator", "offset_fetch"):
         for merged in kio_source.of_package(package):

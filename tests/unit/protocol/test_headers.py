@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.protocol.api_header import RequestHeader as KafkaRequestHeader
 
-from broker.protocol.api_keys import APIS
-from broker.protocol.errors import ProtocolError
-from broker.protocol.headers import decode_request_header
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.headers import decode_request_header
 
 int32 = st.integers(-(2**31), 2**31 - 1)
 known = st.sampled_from(sorted(APIS)).flatmap(lambda key: st.tuples(st.just(key), st.integers(0, APIS[key].last_version)))

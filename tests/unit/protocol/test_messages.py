@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from broker.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from broker.protocol._generated.create_topics import CreatableTopic, CreateTopicsRequest
-from broker.protocol._generated.delete_groups import DeleteGroupsRequest
-from broker.protocol._generated.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
-from broker.protocol._generated.heartbeat import HeartbeatRequest
-from broker.protocol._generated.list_offsets import ListOffsetsRequest
-from broker.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
-from broker.protocol._generated.produce import ProduceRequest
-from broker.protocol.errors import EncodeError, ProtocolError
-from broker.protocol.fetch import decode_fetch_request
-from broker.protocol.message import Message
-from broker.protocol.produce import decode_produce_request
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreateTopicsRequest
+from chronik._kafka.protocol._generated.delete_groups import DeleteGroupsRequest
+from chronik._kafka.protocol._generated.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
+from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest
+from chronik._kafka.protocol._generated.list_offsets import ListOffsetsRequest
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.protocol._generated.produce import ProduceRequest
+from chronik._kafka.protocol.errors import EncodeError, ProtocolError
+from chronik._kafka.protocol.fetch import decode_fetch_request
+from chronik._kafka.protocol.message import Message
+from chronik._kafka.protocol.produce import decode_produce_request
 
 LONG = "x" * 32_768
 

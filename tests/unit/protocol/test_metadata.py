@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.protocol._generated.metadata import MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic
-from broker.protocol.metadata import NO_OPERATIONS, TopicsWriter
+from chronik._kafka.protocol._generated.metadata import MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic
+from chronik._kafka.protocol.metadata import NO_OPERATIONS, TopicsWriter
 
 LISTS = [([1, 2, 3], [2, 1], []), ([1, 2, 3], [2, 1], [3]), ([], [], []), ([*range(200)], [0], [*range(1, 200)])]
 

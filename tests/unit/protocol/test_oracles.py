@@ -7,8 +7,7 @@ import zlib
 
 import pytest
 
-from broker.protocol.api_table import SERVED
-from broker.protocol.generator import kafka_json
+from chronik._kafka.protocol.api_table import SERVED
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
@@ -25,6 +24,7 @@ from tests.unit.protocol.oracles import (
     random_tree,
     to_ours,
 )
+from tools.codec import kafka_json
 
 FROM_KAFKA = {schema.name: schema.versions for schema in kafka_json.messages()}
 ONLY_IN_JARS = {(18, 5), (28, 6), (42, 3), (88, 1), (89, 1), (93, 0), (94, 0)}

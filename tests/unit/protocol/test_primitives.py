@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.protocol import primitives as p
-from broker.protocol.errors import ProtocolError
+from chronik._kafka.protocol import primitives as p
+from chronik._kafka.protocol.errors import ProtocolError
 
 
 @given(st.integers(0, 2**32 - 1), st.binary(max_size=3))

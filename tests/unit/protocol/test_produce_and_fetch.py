@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.protocol._generated import fetch as gf
-from broker.protocol._generated import produce as gp
-from broker.protocol.errors import ProtocolError
-from broker.protocol.fetch import TOPICS_MAX, FetchedPartition, decode_fetch_request, encode_fetch_response
-from broker.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, ProducedPartition, decode_produce_request, encode_produce_response
+from chronik._kafka.protocol._generated import fetch as gf
+from chronik._kafka.protocol._generated import produce as gp
+from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol.fetch import TOPICS_MAX, FetchedPartition, decode_fetch_request, encode_fetch_response
+from chronik._kafka.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, ProducedPartition, decode_produce_request, encode_produce_response
 
 I32 = st.integers(-(2**31), 2**31 - 1)
 I64 = st.integers(-(2**63), 2**63 - 1)

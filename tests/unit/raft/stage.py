@@ -8,6 +8,7 @@ from typing import Any
 
 from crc32c import crc32c
 
+from chronik._base.errors import WalError
 from raft.api import Lane, Proposal
 from raft.core.core import Role
 from raft.core.membership import encode, simple
@@ -21,7 +22,6 @@ from tests.unit.raft.core.cluster import show
 from tests.unit.wal.helpers import SMALL
 from wal.api import AppliedState
 from wal.entry import Buffer, Entry, EntryKind, GroupId, group_id
-from wal.errors import WalError
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
 

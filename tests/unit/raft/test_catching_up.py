@@ -6,12 +6,12 @@ import errno
 
 import pytest
 
+from chronik._base.errors import DamageError
 from raft.api import Lane
 from raft.core.core import ReadRequest
 from raft.core.message import Message, MessageType
 from raft.driver import DriverSettings
 from tests.unit.raft.stage import Stage
-from wal.errors import DamageError
 from wal.settings import WalSettings
 
 

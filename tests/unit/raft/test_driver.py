@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 from crc32c import crc32c
 
+from chronik._base.errors import DamageError
 from raft.api import Lane
 from raft.core.core import Role
 from raft.core.membership import encode, simple
@@ -17,7 +18,6 @@ from raft.group import RaftGroup
 from raft.timers import TimerKind
 from tests.unit.raft.stage import GROUP, Machine, Stage
 from wal.entry import META_GROUP, Entry, EntryKind, group_id
-from wal.errors import DamageError
 from wal.journal.recovery import VOTE_UNKNOWN
 from wal.settings import WalSettings
 

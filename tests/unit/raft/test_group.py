@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
+from chronik._base.errors import DamageError, InvariantError
 from raft.api import Lane
 from raft.context import Context
 from raft.core.core import CoreLimits, RaftCore, Role
 from raft.core.membership import encode, simple, superseded
-from raft.core.memory_log import MemoryLog
 from raft.core.message import Message, MessageType
 from raft.group import RaftGroup
 from raft.peer import NEVER, Peer, Timing
+from tests.memory_log import MemoryLog
 from tests.unit.raft.stage import Stage
 from wal.entry import Entry, group_id
-from wal.errors import DamageError, InvariantError
 
 pytestmark = pytest.mark.interpreted("a group with a driver of the test's own")
 

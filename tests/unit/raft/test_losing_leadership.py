@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from broker.replicas.group_views import view_of
+from chronik._base.errors import DamageError
 from raft.api import Lane
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
 from raft.timers import TimerKind
 from tests.unit.raft.stage import GROUP, Stage
 from tests.unit.raft.test_driver import DEPOSED
-from wal.errors import DamageError
 
 
 class TestLosingLeadership:

@@ -2,9 +2,9 @@
 
 import pytest
 
+from chronik._base.errors import DamageError
 from raft.core.message import Message, MessageType
 from tests.unit.raft.stage import Stage
-from wal.errors import DamageError
 
 
 @pytest.mark.parametrize("fault", ["silence", "damage"])

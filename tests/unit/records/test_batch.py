@@ -7,11 +7,11 @@ import struct
 import crc32c
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
-from broker.records.batch import HEADER_BYTES, check_batches, last_sequence, max_timestamp, stamp, stored_batches
-from broker.records.builder import build_batch, seal
-from broker.records.reader import Record
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.batch import HEADER_BYTES, check_batches, last_sequence, max_timestamp, stamp, stored_batches
+from chronik._kafka.records.builder import build_batch, seal
+from chronik._kafka.records.reader import Record
 
 LIMIT = 1 << 20
 

@@ -9,10 +9,10 @@ import cramjam
 import pytest
 import zstandard
 
-from broker.records.batch import HEADER_BYTES
-from broker.records.builder import build_batch, seal
-from broker.records.compression import Codec, CompressionError, compress, decompress
-from broker.records.reader import Record, RecordError, read_batch, read_batches
+from chronik._kafka.records.batch import HEADER_BYTES
+from chronik._kafka.records.builder import build_batch, seal
+from chronik._kafka.records.compression import Codec, CompressionError, compress, decompress
+from chronik._kafka.records.reader import Record, RecordError, read_batch, read_batches
 
 DATA = [b"", b"a", b"abc" * 50_000, bytes(range(256)) * 700]
 PACKED = [codec for codec in Codec if codec is not Codec.NONE]

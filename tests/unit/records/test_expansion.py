@@ -7,12 +7,12 @@ import tracemalloc
 import pytest
 import zstandard
 
-from broker.errors import KafkaError
 from broker.memory import MemoryBudget
-from broker.records import expansion
-from broker.records.builder import build_batch
-from broker.records.compression import STREAMS_MAX, Codec, CompressionError, TooLargeError, compress, decompress
-from broker.records.reader import Record
+from chronik._kafka.errors import KafkaError
+from chronik._kafka.records import expansion
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.compression import STREAMS_MAX, Codec, CompressionError, TooLargeError, compress, decompress
+from chronik._kafka.records.reader import Record
 from tests.unit.partition.preparation import prepared
 
 MIB = 1 << 20

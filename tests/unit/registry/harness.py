@@ -5,7 +5,7 @@ from urllib.parse import quote
 
 from starlette.testclient import TestClient
 
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.node import Caller
 from gateway.registry.app import create_app
 from gateway.registry.errors import Code, RegistryError

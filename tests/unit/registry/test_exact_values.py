@@ -6,9 +6,9 @@ from decimal import Decimal
 
 import pytest
 
+from chronik._kafka.client.exact_json import COMPACT, dumps, encode, loads
 from cli.ctl.output import yaml_lines
 from cli.ctl.records import LineParser
-from client.exact_json import COMPACT, dumps, encode, loads
 from gateway.registry.errors import DataError
 from tests.unit.registry.harness import record
 from tests.unit.registry.test_formats import P3, codec, parse

@@ -11,7 +11,7 @@ import fastavro
 import pytest
 from jsonschema import Draft7Validator
 
-from client import exact_json
+from chronik._kafka.client import exact_json
 from gateway.registry.codec import Codec
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.parsing import Parser, sketch

@@ -7,15 +7,15 @@ from uuid import UUID
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.preparing import Preparer
 from broker.partition.schemas import SchemaChecks
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from gateway.registry.store import Store
 from gateway.rest.bodies import Splitter
 from gateway.validation import Validator

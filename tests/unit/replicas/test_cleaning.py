@@ -9,7 +9,6 @@ from random import Random
 import pytest
 from crc32c import crc32c
 
-from broker.errors import ErrorCode
 from broker.io.helper import Channel
 from broker.partition.api import ReadResult
 from broker.partition.cleaning.helper import Helper
@@ -17,11 +16,12 @@ from broker.partition.cleaning.scope import scope_of
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.partition.config import TopicConfig
 from broker.partition.state import ExpireProducers, encode_command
-from broker.records.batch import TRANSACTIONAL_BIT
-from broker.records.builder import build_batch
-from broker.records.control import Marker, markers_of
-from broker.records.reader import Record, max_timestamp, read_batches
 from broker.replicas.cleaning import PARTITIONS_PER_TURN, PATIENCE_MS, RETRY_MS, Cleaning
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, markers_of
+from chronik._kafka.records.reader import Record, max_timestamp, read_batches
 from raft.api import Proposal, ReplicaStatus
 from tests.clock import ManualClock
 from tests.memory_filesystem import MemoryFileSystem

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.records import PartitionSpec, TopicCreated, TopicDeleted
 from broker.replicas.deletion import Deletions
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.unit.metadata.support import brokers, image_of, topic_id
 
 

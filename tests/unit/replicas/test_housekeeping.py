@@ -9,9 +9,9 @@ import pytest
 
 from broker.io.steps import TURN, Steps
 from broker.replicas.housekeeping import INTERVAL_MS, LAG_WARNING_ENTRIES, RETRY_MS, Housekeeping, LagWarnings
+from chronik._base.errors import InvariantError
 from raft.core.core import Role
 from tests.clock import ManualClock
-from wal.errors import InvariantError
 
 
 class Jobs:

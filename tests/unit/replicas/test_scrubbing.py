@@ -7,9 +7,9 @@ import itertools
 import pytest
 
 from broker.replicas.scrubbing import SAVE_INTERVAL_MS, Limits, ProgressFile, Scrubbing
+from chronik._base.errors import DamageError
 from tests.unit.replicas.test_cleaning import GROUP, Node, filled
 from tests.unit.wal.helpers import checkpoint, settle
-from wal.errors import DamageError
 
 INTERVAL_MS = 86_400_000
 LAG_MS = 30_000

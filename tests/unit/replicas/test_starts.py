@@ -12,11 +12,11 @@ from broker.partition.observer import join_state
 from broker.partition.state import StateEncoder, empty_state
 from broker.replicas import starts
 from broker.replicas.starts import SENDING_MAX, STATE_BYTES_MAX, LogStarts, keep_member
+from chronik._base.errors import DamageError, TemporaryError
 from raft.core.membership import Membership, decode, encode
 from raft.core.replica_id import replica_of
 from wal.api import StartState
 from wal.entry import META_GROUP, GroupId, group_id
-from wal.errors import DamageError, TemporaryError
 from wal.frame import pack_state
 
 GROUP = group_id(b"t" * 16, 3)

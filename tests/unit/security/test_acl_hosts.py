@@ -6,7 +6,8 @@ from ipaddress import IPv4Address, IPv6Address
 import pytest
 
 from broker.security.acl_hosts import can_match, host_key
-from broker.security.acls import Operation, Permission, Resource, Rights, Rules
+from broker.security.acls import Rights, Rules
+from chronik._kafka.security.acls import Operation, Permission, Resource
 from tests.property.test_acls import by_resource
 from tests.unit.metadata.test_acls import acl
 

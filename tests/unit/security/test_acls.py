@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.security.acl_table import AclTable
-from broker.security.acls import Acl, AclKey, Operation, Pattern, Permission, Prefixes, Resource, Rights, Rules
+from broker.security.acls import AclKey, Prefixes, Rights, Rules
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
 
 def steps(work: Callable[[], object]) -> int:

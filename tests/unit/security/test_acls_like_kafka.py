@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from broker.security.acls import CLUSTER_NAME, Acl, AclKey, Operation, Resource, Rights, Rules
+from broker.security.acls import CLUSTER_NAME, AclKey, Rights, Rules
 from broker.serving.permissions import allowed_operations
+from chronik._kafka.security.acls import Acl, Operation, Resource
 
 CASES: list[dict[str, Any]] = json.loads((Path(__file__).parents[2] / "golden" / "acls" / "kafka-4.3.json").read_text())
 

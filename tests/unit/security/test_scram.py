@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
-from broker.security.credentials import (
+from broker.security.scram import LoginError, ScramExchange, parse_plain
+from chronik._kafka.client.login import Login, ScramClient
+from chronik._kafka.security.credentials import (
     MECHANISMS,
     PLAIN,
     SHA_256,
@@ -20,8 +22,6 @@ from broker.security.credentials import (
     is_password,
     new_credential,
 )
-from broker.security.scram import LoginError, ScramExchange, parse_plain
-from client.login import Login, ScramClient
 
 SALT = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 USERS = {"user": {SHA_256: new_credential(SHA_256, "pencil", SALT)}}

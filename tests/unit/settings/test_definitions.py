@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.errors import ErrorCode, KafkaError
 from broker.settings import (
     BROKER_SETTINGS,
     TOPIC_SETTINGS,
@@ -20,6 +19,7 @@ from broker.settings import (
     validate_topic_configs,
     without_effect,
 )
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 ALL = [*TOPIC_SETTINGS.values(), *BROKER_SETTINGS.values()]
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 from functools import partial
 
 from broker.metadata.operations.operations import NewTopic
-from broker.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup
-from broker.protocol._generated.find_coordinator import FindCoordinatorRequest
-from broker.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
-from broker.records.builder import build_batch
-from broker.records.reader import Record, read_batches
+from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
+from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record, read_batches
 from tests.simulation.queues.wire import Wire, acknowledge_request, acquired, fetch_request, group_settings
 from tests.simulation.whole.cluster import WholeCluster
 

@@ -4,17 +4,17 @@ from random import Random
 
 import pytest
 
-from broker.errors import ErrorCode, KafkaError
-from broker.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from broker.records.batch import HEADER_BYTES
-from broker.records.builder import build_batch
-from broker.records.reader import Record
 from broker.shares.acknowledgements import Verdict
 from broker.shares.cutting import OpenBatch
 from broker.shares.dead_letters import ENABLE
 from broker.shares.freshness import Freshness
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from chronik._kafka.records.batch import HEADER_BYTES
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.unit.shares.bench import Bench
 
 OFTEN = {"log.retention.check.interval.ms": "500"}

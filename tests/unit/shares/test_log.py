@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from broker.errors import KafkaError
 from broker.partition.runs import Run
 from broker.partition.shares import Change, Progress, ShareCommand, ShareLog
 from broker.settings.groups import GroupSettings
 from broker.shares.acknowledgements import Acknowledgement, Verdict
 from broker.shares.ledger import Ledger
 from broker.shares.settings import ShareSettings
+from chronik._kafka.errors import KafkaError
 from tests.unit.shares.bench import Bench
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from broker.partition.runs import NEVER, Run, RunTable
 from broker.partition.shares import PREFIX, ShareLog, decode_share_command
-from wal.errors import DamageError
+from chronik._base.errors import DamageError
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from chronik._base.errors import DamageError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payloads, settle, write
 from wal.checkpoints.catalog import shared_span
 from wal.checkpoints.checkpoint import Checkpoint, read_checkpoint
 from wal.checkpoints.writer import CheckpointWriter
-from wal.errors import DamageError
 from wal.filesystem import read_file
 from wal.logs.checkpoint_draft import record_of
 from wal.logs.group_log import GroupLog

@@ -3,8 +3,8 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DataDirectoryError
 from tests.memory_filesystem import MemoryFileSystem
-from wal.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
 
 

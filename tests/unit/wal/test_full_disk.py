@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DiskFullError, TemporaryError, WalError
 from cli.exits import Exit, explain
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store, payloads
 from wal.api import AppliedState
 from wal.entry import Buffer, group_id
-from wal.errors import DiskFullError, TemporaryError, WalError
 from wal.logs.store import WalStore
 from wal.settings import WalSettings
 

@@ -1,9 +1,9 @@
 import pytest
 from crc32c import crc32c
 
+from chronik._base.errors import InvariantError
 from tests.unit.wal.helpers import GROUP, add, flush, make_entry, new_store, open_store, payloads, settle
 from wal.entry import Entry, EntryKind
-from wal.errors import InvariantError
 
 
 def test_appended_entries_are_checked_and_readable_at_once():

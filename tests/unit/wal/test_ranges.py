@@ -9,6 +9,7 @@ from random import Random
 import pytest
 from crc32c import crc32c
 
+from chronik._base.errors import InvariantError
 from raft.core.core import CoreLimits, RaftCore
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
@@ -18,7 +19,6 @@ from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_sto
 from tests.unit.wal.test_rewriting import Change, Same, positions, rewrite, rolled
 from tests.unit.wal.test_rolling import commit, follow, start
 from wal.entry import RANGE, Entry, EntryKind, group_id, range_entry
-from wal.errors import InvariantError
 from wal.filesystem import read_file
 from wal.logs.directory import mark_for_ranges
 from wal.segments import segment

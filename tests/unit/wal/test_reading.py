@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DamageError
 from tests.memory_filesystem import MemoryFile, MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, open_store, settle, write
 from wal.api import READ_ENTRIES_MAX
-from wal.errors import DamageError
 from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
 from wal.segments.read_job import UNREADABLE_PAUSE_MS, UNREADABLE_TRIES

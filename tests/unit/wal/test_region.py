@@ -5,9 +5,9 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
+from chronik._base.errors import InvariantError
 from tests.memory_filesystem import MemoryFileSystem
 from wal.entry import Entry
-from wal.errors import InvariantError
 from wal.frame import COPY_FLAG, Control, Copy, FrameKind, check_payload, unpack_header
 from wal.region import RegionWriter
 from wal.settings import BLOCK_BYTES

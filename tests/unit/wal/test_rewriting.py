@@ -10,13 +10,13 @@ from random import Random
 import msgspec
 import pytest
 
+from chronik._base.errors import DiskFullError
 from tests.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from tests.unit.wal.helpers import GROUP, SMALL, add, make_entry, new_store, open_store, payloads, settle
 from tests.unit.wal.test_rolling import commit, follow, read_start, segment_files, start
 from wal.api import StartState
 from wal.entry import Buffer, EntryKind
-from wal.errors import DiskFullError
 from wal.gaps import ENTRIES_MAX
 from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore

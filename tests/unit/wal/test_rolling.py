@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DamageError, DiskFullError, InvariantError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState, StartState
 from wal.entry import EntryKind, group_id
-from wal.errors import DamageError, DiskFullError, InvariantError
 from wal.filesystem import read_file
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import WriteBehindJob

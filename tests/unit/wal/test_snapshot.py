@@ -2,8 +2,8 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DamageError, DiskFullError
 from tests.memory_filesystem import MemoryFileSystem
-from wal.errors import DamageError, DiskFullError
 from wal.snapshot import SnapshotStore
 
 

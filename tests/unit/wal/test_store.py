@@ -2,11 +2,11 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DamageError, DataDirectoryError, InvariantError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id
-from wal.errors import DamageError, DataDirectoryError, InvariantError
 from wal.filesystem import RealFileSystem
 from wal.journal.journal import BlockKind, unpack_block
 from wal.logs.store import WalStore

@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DiskFullError, TemporaryError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id
-from wal.errors import DiskFullError, TemporaryError
 from wal.filesystem import RealFileSystem
 from wal.logs import trash
 from wal.logs.group_log import GroupLog

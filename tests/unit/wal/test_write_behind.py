@@ -2,11 +2,11 @@ from random import Random
 
 import pytest
 
+from chronik._base.errors import DiskFullError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, flush, new_store, open_store, settle
 from wal.api import Job
 from wal.entry import group_id
-from wal.errors import DiskFullError
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import WriteBehindJob
 from wal.logs.store import WalStore

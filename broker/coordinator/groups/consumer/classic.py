@@ -20,7 +20,7 @@ from broker.coordinator.groups.rebalance import MEMBER_ID_PREFIX_MAX, METADATA_B
 from broker.coordinator.groups.records import StoredGroup, group_record
 from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE
 from broker.coordinator.runtime.reader import RecordFormatError
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 def join(config: GroupConfig, request: JoinRequest, group: ConsumerGroup) -> JoinResult:

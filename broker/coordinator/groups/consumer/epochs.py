@@ -14,8 +14,8 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, Surroundings
 from broker.coordinator.groups.records import StoredOffset
-from broker.errors import ErrorCode, KafkaError
 from broker.settings.groups import GroupSettings
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 SESSION, REBALANCE = "session", "rebalance"
 """Timers of a member: for its next heartbeat, and for what the coordinator has asked it to do."""

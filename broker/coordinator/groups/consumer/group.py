@@ -23,8 +23,8 @@ from broker.coordinator.groups.members import MEMBER_BYTES
 from broker.coordinator.groups.membership import Steps
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.reader import RecordFormatError
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 NAME_MEMORY_BYTES, PARTITION_MEMORY_BYTES = 100, 250
 _MEMBER_RECORDS = (RecordType.CURRENT, RecordType.TARGET, RecordType.DETAILS)

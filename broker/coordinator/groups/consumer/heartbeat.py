@@ -9,7 +9,7 @@ from broker.coordinator.groups.consumer.config import offered_assignors
 from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH, Current, Details, Member, Partition, Progress
 from broker.coordinator.groups.consumer.searching import check_pattern, maybe_search
-from broker.errors import ErrorCode, KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 WAITING_INTERVAL_MS = 100
 """Heartbeat interval of a member that waits for partitions. If many wait, it is 1 ms for each of them."""

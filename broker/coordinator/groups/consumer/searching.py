@@ -6,8 +6,8 @@ from collections.abc import Callable
 from operator import is_
 
 from broker.coordinator.groups.consumer.group import ConsumerGroup
-from broker.errors import ErrorCode, KafkaError
 from broker.settings.patterns import matcher
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 PATTERNS_MAX = 100
 """Different ones in a group."""

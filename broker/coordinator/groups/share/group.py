@@ -15,10 +15,10 @@ from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, Stor
 from broker.coordinator.groups.share.member import Assignment, ShareMember, Subscription
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.image import TopicImage
 from broker.settings import int_setting
 from broker.settings.groups import GroupSettings
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 JOIN, LEAVE = 0, -1
 ASSIGNOR = "simple"

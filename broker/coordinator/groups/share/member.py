@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
+from chronik._kafka.errors import ErrorCode, KafkaError
 
 ID_CHARACTERS_MAX = 255
 """The id of a group is written with each acknowledgement."""

@@ -11,7 +11,7 @@ from broker.coordinator.groups.streams.member import Address, Copy, Member, Role
 from broker.coordinator.groups.streams.records import write_topology
 from broker.coordinator.groups.streams.topology import Layout, inputs_of, lay_out, readers_of, topics_of
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.protocol._generated.streams_group_heartbeat import Endpoint, EndpointToPartitions, TopicPartition, Topology
+from chronik._kafka.protocol._generated.streams_group_heartbeat import Endpoint, EndpointToPartitions, TopicPartition, Topology
 
 MEMORY_PER_STORED_BYTE = 20
 ASK_AGAIN_MS = 30_000

@@ -24,10 +24,10 @@ from broker.coordinator.groups.streams.assignor import Standbys, assign
 from broker.coordinator.groups.streams.member import Copy, Current, Details, Member, Role, Task
 from broker.coordinator.groups.streams.records import RecordType
 from broker.coordinator.runtime.reader import Reader, RecordFormatError
-from broker.errors import ErrorCode, KafkaError
 from broker.memory import text_bytes
-from broker.protocol._generated.streams_group_heartbeat import Topology
 from broker.settings import int_setting
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.streams_group_heartbeat import Topology
 
 COPY_MEMORY_BYTES, ENTRY_MEMORY_BYTES = 500, 200
 _MEMBER_RECORDS = (RecordType.CURRENT, RecordType.TARGET, RecordType.DETAILS)

@@ -10,7 +10,8 @@ from broker.coordinator.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_E
 from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.groups.streams.member import Copy, Current, Details, Member, Role, Task, by_subtopology
 from broker.coordinator.groups.streams.topology import StatusCode, listed
-from broker.protocol._generated.streams_group_heartbeat import (
+from broker.settings.definition import INT_MAX
+from chronik._kafka.protocol._generated.streams_group_heartbeat import (
     Status,
     StreamsGroupHeartbeatRequest,
     StreamsGroupHeartbeatResponse,
@@ -18,7 +19,6 @@ from broker.protocol._generated.streams_group_heartbeat import (
     TaskOffset,
     TopicInfo,
 )
-from broker.settings.definition import INT_MAX
 
 FIRST_VERSION_TAGS_STATUS = FIRST_VERSION_DESCRIPTION = 1
 

@@ -11,7 +11,7 @@ from broker.coordinator.groups.streams.assignor import Standbys
 from broker.coordinator.groups.streams.member import Address, Copy, Current, Details, Role, by_subtopology
 from broker.coordinator.runtime.reader import Reader, RecordFormatError
 from broker.coordinator.runtime.writer import Writer
-from broker.protocol._generated.streams_group_heartbeat import CopartitionGroup, KeyValue, Subtopology, TopicInfo, Topology
+from chronik._kafka.protocol._generated.streams_group_heartbeat import CopartitionGroup, KeyValue, Subtopology, TopicInfo, Topology
 
 _NULL, _NOT_NULL = -1, 1
 _FIRST_STATE = 1

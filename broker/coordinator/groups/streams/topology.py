@@ -12,9 +12,9 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
-from broker.errors import ErrorCode, KafkaError
 from broker.metadata.topic_names import is_topic_name
-from broker.protocol._generated.streams_group_heartbeat import Status, Subtopology, TopicInfo, Topology
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.protocol._generated.streams_group_heartbeat import Status, Subtopology, TopicInfo, Topology
 from wal.entry import META_TOPIC
 
 TASKS_MAX = 10_000

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from broker.security.acls import Operation, Pattern, Permission, Resource
+from chronik._kafka.security.acls import Operation, Pattern, Permission, Resource
 from cli.ctl.acl import _acls
 from cli.ctl.exits import CommandError
 

@@ -14,14 +14,14 @@ import typer
 from typer.testing import CliRunner
 
 from benchmarks.ports import free_ports
-from broker.errors import ErrorCode
-from broker.protocol.errors import ProtocolError
+from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.errors import ProtocolError
 from cli.ctl.app import app
 from cli.ctl.command import Answer, Session, command, repeat
 from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
-from client.connection import UnsupportedApiError
-from client.errors import RefusedError, UnreachableError, check
 
 ROOT = Path(__file__).parents[4]
 MODULES_MAX = 200

@@ -5,11 +5,11 @@ import ssl
 import pytest
 import typer
 
+from chronik._kafka.client.login import Login
 from cli.ctl.access import access_of
 from cli.ctl.app import app
 from cli.ctl.command import CommandError, session_of
 from cli.ctl.contexts import Contexts
-from client.login import Login
 from tests.certificates import make_authority
 
 LOGIN = 'sasl.mechanism=PLAIN\nsasl.jaas.config=a.PlainLoginModule required username="ann" password="hush";\n'

@@ -11,14 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as java_murmur2
 
-from broker.records.reader import Record
+from chronik._kafka.client.json_records import to_json
+from chronik._kafka.client.producer import murmur2
+from chronik._kafka.client.values.lines import read_lines
+from chronik._kafka.records.reader import Record
 from cli.ctl.bench import percentile
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.records import LineParser, to_line
 from cli.ctl.times import parse_time
-from client.json_records import to_json
-from client.producer import murmur2
-from client.values.lines import read_lines
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=timezone(timedelta(hours=1)))
 DATA = st.none() | st.binary(max_size=8) | st.text(max_size=8).map(str.encode)

@@ -9,7 +9,8 @@ from datetime import datetime
 
 import pytest
 
-from broker.records.reader import Record
+from chronik._kafka.client.values import lines
+from chronik._kafka.records.reader import Record
 from cli.ctl.access import access_of, new_password
 from cli.ctl.command import Answer, Session, execute
 from cli.ctl.contexts import Contexts, addresses_of
@@ -18,7 +19,6 @@ from cli.ctl.exits import CommandError
 from cli.ctl.output import table
 from cli.ctl.records import LineParser, partition_for
 from cli.ctl.times import local_now, parse_time, show_time
-from client.values import lines
 from tests.unit.cli.ctl.support import run
 
 ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-32")

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from broker.errors import ErrorCode
 from broker.node.apis import SERVED_APIS
-from broker.protocol._generated import metadata
-from broker.protocol.api_table import SERVED
-from broker.protocol.message import Structure
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import metadata
+from chronik._kafka.protocol.api_table import SERVED
+from chronik._kafka.protocol.message import Structure
 from cli.testing.faults import error_response, failed_topics
 from tests.unit.protocol.oracles import case_name, cases, layout, random_tree, to_ours
 

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from broker.errors import ErrorCode
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.errors import ErrorCode
 from cli.testing.clusters import ClusterError
 from cli.testing.topics import Topics
-from client.errors import RefusedError
 
 TOPICS = Topics(SimpleNamespace(running=lambda: [SimpleNamespace(node_id=1)]))
 

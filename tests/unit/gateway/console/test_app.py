@@ -9,7 +9,7 @@ from msgspec import to_builtins
 from broker.network.phases import Sampler
 from broker.network.stats import NetworkStats
 from broker.node.health.history import SAMPLES, History, Levels
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.console.app import create_app
 from gateway.console.display import Display
 from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, topics

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.console.display import Display
 from gateway.live.filters import parse_filter
 from tests.unit.registry.test_formats import EVERYTHING, VALUE, codec

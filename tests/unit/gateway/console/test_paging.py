@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.console import paging
 from gateway.console.paging import Pager
 

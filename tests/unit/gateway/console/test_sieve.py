@@ -7,8 +7,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from broker.records.builder import build_batch
-from broker.records.reader import Record
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from gateway.console import paging, reading
 from gateway.console.display import Display
 from gateway.console.paging import Pager

@@ -7,12 +7,12 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from broker.errors import ErrorCode
-from broker.protocol._generated.fetch import PartitionData
-from broker.records.builder import build_batch
-from broker.records.reader import Record
-from client.committed import committed_records
-from client.consumer import Fetcher
+from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.committed import committed_records
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from gateway.live import feed as module
 from gateway.live.feed import Feed, Subscription
 from gateway.live.filters import parse_filter
@@ -96,8 +96,8 @@ def test_each_partition_is_first_in_turn(monkeypatch: pytest.MonkeyPatch) -> Non
     """A broker fills its response in the order of the request. So busy partitions could hold back the others for ever."""
     offsets, client = {("a", 0): 0, ("a", 1): 0, ("b", 0): 0}, MagicMock(retry=lambda work: work())
     client.broker().finish().configure_mock(error_code=0, throttle_time_ms=0)
-    monkeypatch.setattr("client.consumer.leaders", lambda *_: {1: list(offsets)})
-    monkeypatch.setattr("client.consumer.selectors", MagicMock())
+    monkeypatch.setattr("chronik._kafka.client.consumer.leaders", lambda *_: {1: list(offsets)})
+    monkeypatch.setattr("chronik._kafka.client.consumer.selectors", MagicMock())
     fetcher = Fetcher(client)
     for _ in offsets:
         fetcher.fetch(offsets)

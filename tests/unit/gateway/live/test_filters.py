@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.records.reader import Record
+from chronik._kafka.records.reader import Record
 from gateway.live.filters import FilterError, parse_filter
 
 RECORD = Record(3, 1, b"user-7", b'{"total":120.5,"city":"New York","items":[{"id":5}],"paid":true}', (("source", b"web"),))

@@ -7,9 +7,9 @@ import pytest
 from raft.core.core import CoreLimits, RaftCore, Role
 from raft.core.log_view import last_index_within_term
 from raft.core.membership import encode, simple
-from raft.core.memory_log import MemoryLog
 from raft.core.message import Message, MessageType
 from raft.core.progress import ProgressState
+from tests.memory_log import MemoryLog
 from tests.unit.raft.core.cluster import LIMITS, Cluster, data, elected
 from wal.entry import Entry, EntryKind
 

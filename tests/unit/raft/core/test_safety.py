@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from chronik._base.errors import InvariantError
 from raft.core.core import RaftCore, Role
 from raft.core.membership import encode, simple
-from raft.core.memory_log import MemoryLog
 from raft.core.message import Message, MessageType
 from raft.core.progress import ProgressState
+from tests.memory_log import MemoryLog
 from tests.unit.raft.core.cluster import LIMITS, Cluster, elected
 from tests.unit.raft.core.test_paper import append, entries, follower, outgoing
-from wal.errors import InvariantError
 
 
 def test_a_vote_is_sent_only_when_durable() -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import grpc
 import pytest
 
+from chronik._base.errors import DataDirectoryError
 from raft.core.cluster_id import next_recovery
 from raft.transport import calls
 from raft.transport import chronik_cluster_pb2 as pb
@@ -23,7 +24,6 @@ from raft.transport.options import (
     channel_options,
 )
 from tests.unit.raft.transport.harness import CLUSTER, Node, introduce
-from wal.errors import DataDirectoryError
 
 MakeNode = Callable[..., Node]
 

@@ -14,6 +14,7 @@ import grpc
 import psutil
 import pytest
 
+from chronik._base.errors import DataDirectoryError
 from raft.api import Lane
 from raft.core.cluster_id import next_recovery
 from raft.transport import client
@@ -22,7 +23,6 @@ from raft.transport.options import TransportError
 from raft.wire import WireError
 from tests.conditions import until
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node, connected, introduce
-from wal.errors import DataDirectoryError
 
 MakeNode = Callable[..., Node]
 ROOT = Path(__file__).resolve().parents[4]

@@ -1,1 +1,0 @@
-"""Written by `python -m broker.protocol.generator`: do not edit."""

@@ -1,0 +1,1 @@
+"""Written by `python -m tools.codec`: do not edit."""

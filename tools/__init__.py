@@ -1,0 +1,1 @@
+"""Programs for developers, which write generated code and pages. Not part of the wheel."""

@@ -1,0 +1,132 @@
+"""Keys and versions of Kafka 4.4 that kafka-python and kio lack, written as changes to their definitions.
+
+A change applies only while its version is missing; delete it when the libraries have caught up. `tests/conformance/definitions.py` compares
+the result with Kafka's own definitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from tools.codec.schema import EMPTY_STRUCT, NEVER, NO_LAST, Field, MessageSchema, StructSchema, Versions
+
+Pair = tuple[MessageSchema, MessageSchema]
+Roots = tuple[StructSchema, StructSchema]
+
+_IMPLICIT = {"string": "", "bool": False, "uuid": bytes(16), "struct": EMPTY_STRUCT}
+
+
+def _field(name: str, of: str | StructSchema, since: int = 0, *, array: bool = False, null: bool = False, default: int = 0) -> Field:
+    """`null`: it may be null, and is so by default. `default`: of a number."""
+    type_, struct = (of, None) if isinstance(of, str) else ("struct", of)
+    versions = Versions(since, NO_LAST)
+    value = () if array else _IMPLICIT.get(type_, default)
+    return Field(name, type_, array, struct, versions, versions if null else NEVER, NEVER, -1, None if null else value)
+
+
+def _edit(struct: StructSchema, path: str, change: Callable[[Field], tuple[Field, ...]]) -> StructSchema:
+    """Replace the field at the dotted `path` with those that `change` returns."""
+    name, _, rest = path.partition(".")
+    place = [field.name for field in struct.fields].index(name)
+    field = struct.fields[place]
+    changed = (replace(field, struct=_edit(field.struct, rest, change)),) if rest and field.struct else change(field)
+    return replace(struct, fields=(*struct.fields[:place], *changed, *struct.fields[place + 1 :]))
+
+
+def _after(struct: StructSchema, path: str, *new: Field) -> StructSchema:
+    return _edit(struct, path, lambda field: (field, *new))
+
+
+def _null_by_default(struct: StructSchema, *paths: str) -> StructSchema:
+    """kio has no defaults for lists. In heartbeats, null means unchanged."""
+    for path in paths:
+        struct = _edit(struct, path, lambda field: (replace(field, default=None),))
+    return struct
+
+
+_NODE = StructSchema(
+    "TopologyDescriptionNode",
+    (
+        _field("name", "string"),
+        _field("node_type", "int8"),
+        _field("source_topics", "string", array=True),
+        _field("sink_topic", "string", null=True),
+        _field("stores", "string", array=True),
+        _field("successors", "string", array=True),
+    ),
+)
+_SUBTOPOLOGY = StructSchema("TopologyDescriptionSubtopology", (_field("subtopology_id", "string"), _field("nodes", _NODE, array=True)))
+_STORE = StructSchema("TopologyDescriptionGlobalStore", (_field("source", _NODE), _field("processor", _NODE)))
+_TOPOLOGY = StructSchema("TopologyDescription", (_field("subtopologies", _SUBTOPOLOGY, array=True), _field("global_stores", _STORE, array=True)))
+
+
+def _api_versions(request: StructSchema, response: StructSchema) -> Roots:
+    expected = _field("cluster_id", "string", 5, null=True), _field("node_id", "int32", 5, default=-1)
+    return _after(request, "client_software_version", *expected), response
+
+
+def _txn_offset_commit(request: StructSchema, response: StructSchema) -> Roots:
+    def by_id(name: Field) -> tuple[Field, ...]:
+        return replace(name, versions=Versions(0, 5)), _field("topic_id", "uuid", 6)
+
+    return _edit(request, "topics.name", by_id), _edit(response, "topics.name", by_id)
+
+
+def _delete_groups(request: StructSchema, response: StructSchema) -> Roots:
+    return request, _after(response, "results.error_code", _field("error_message", "string", 3, null=True))
+
+
+def _streams_group_heartbeat(request: StructSchema, response: StructSchema) -> Roots:
+    tasks = ("active_tasks", "standby_tasks", "warmup_tasks")
+    request = _null_by_default(request, *tasks, "client_tags", "task_offsets", "task_end_offsets")
+    response = _null_by_default(response, *tasks, "partitions_by_user_endpoint")
+    response = _edit(response, "acceptable_recovery_lag", lambda lag: (replace(lag, name=f"{lag.name}_legacy", versions=Versions(0, 0)),))
+    response = _after(response, "task_offset_interval_ms", _field("acceptable_recovery_lag", "int64", 1, default=-1))
+    return request, _after(response, "warmup_tasks", _field("topology_description_required", "bool", 1))
+
+
+def _streams_group_describe(request: StructSchema, response: StructSchema) -> Roots:
+    request = _after(request, "include_authorized_operations", _field("include_topology_description", "bool", 1))
+    return request, _after(
+        _null_by_default(response, "groups.topology.subtopologies"),
+        "groups.authorized_operations",
+        _field("topology_description", _TOPOLOGY, 1, null=True),
+        _field("topology_description_status", "int8", 1),
+        _field("assignor_name", "string", 1, null=True),
+    )
+
+
+_NEW_VERSIONS = {
+    18: (5, _api_versions),
+    28: (6, _txn_offset_commit),
+    42: (3, _delete_groups),
+    88: (1, _streams_group_heartbeat),
+    89: (1, _streams_group_describe),
+}
+_NEW_KEYS = {
+    93: (
+        "StreamsGroupTopologyDescriptionUpdate",
+        (_field("group_id", "string"), _field("member_id", "string"), _field("topology_epoch", "int32"), _field("topology_description", _TOPOLOGY)),
+    ),
+    94: ("UnregisterController", (_field("controller_id", "int32"),)),
+}
+_OUTCOME = (_field("throttle_time_ms", "int32"), _field("error_code", "int16"), _field("error_message", "string", null=True))
+
+
+def _new_message(key: int, name: str, fields: tuple[Field, ...]) -> MessageSchema:
+    return MessageSchema(name, key, Versions(0, 0), Versions(0, NO_LAST), StructSchema(name, fields))
+
+
+def completed(known: Mapping[int, Pair]) -> dict[int, Pair]:
+    """The definitions of the libraries, by key, with all that they lack."""
+    pairs = dict(known)
+    for key, (version, change) in _NEW_VERSIONS.items():
+        request, response = pairs[key]
+        if version not in request.versions:
+            versions = Versions(request.versions.first, version)
+            asked, answered = change(request.root, response.root)
+            pairs[key] = replace(request, versions=versions, root=asked), replace(response, versions=versions, root=answered)
+    for key, (name, fields) in _NEW_KEYS.items():
+        pairs.setdefault(key, (_new_message(key, f"{name}Request", fields), _new_message(key, f"{name}Response", _OUTCOME)))
+    return pairs
