@@ -31,7 +31,7 @@ class Candidate:
         references = [self._pinned(one, request) for one in request.references]
         self._request = replace(request, references=tuple(sorted(set(references)) if self._normalize else references))
         self._parsed = parser.parse(self._request)
-        self.needs_0_3 = self._parsed.needs_0_3
+        self.level = self._parsed.level
         self._schema = replace(self._request, schema=self._parsed.normalized if self._normalize else self._parsed.text)
 
     def _pinned(self, reference: Reference, request: Schema) -> Reference:

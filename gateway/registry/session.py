@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import cache
 
 from broker.io import audit
-from broker.metadata.levels import RELEASE_0_3, not_finalized_text
+from broker.metadata.levels import not_finalized_text
 from chronik._kafka.security.acls import Operation, Resource
 from gateway.node import Caller, Node
 from gateway.registry.errors import Code, RegistryError
@@ -48,9 +48,9 @@ class Session:
         def plan(state: State) -> tuple[list[Change], Schema]:
             candidate = self.candidate(state, schema, normalize)
             changes, stored = candidate.register()
-            if changes and candidate.needs_0_3 and not self._run_once(self._node.is_finalized, RELEASE_0_3):
+            if changes and candidate.level and not self._run_once(self._node.is_finalized, candidate.level):
                 feature = "A Protobuf schema that leaves out Confluent's imports, or imports the features of a language,"
-                raise RegistryError(Code.NOT_PERMITTED, not_finalized_text(RELEASE_0_3, feature))
+                raise RegistryError(Code.NOT_PERMITTED, not_finalized_text(candidate.level, feature))
             return changes, stored
 
         return self.write(plan)

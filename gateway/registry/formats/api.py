@@ -24,8 +24,8 @@ class Parsed(ABC):
     """What is stored and compared on `normalize=true`."""
     identity: str
     """Equal for schemas that differ only in spelling."""
-    needs_0_3 = False
-    """Whether 0.2.0 cannot parse `text`."""
+    level = 0
+    """The feature level (`broker.metadata.levels`) that a node must know to parse `text`. 0: any node can."""
 
     def serialized(self) -> str:
         """What is returned on `format=serialized`."""

@@ -14,6 +14,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError, EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from broker.metadata.levels import RELEASE_0_3
 from gateway.registry.errors import DataError, RegistryError, invalid_schema
 from gateway.registry.formats import protobuf_data
 from gateway.registry.formats.api import DEPTH_MAX, Parsed
@@ -48,7 +49,9 @@ class ProtobufSchema(Parsed):
         except (DecodeError, ValueError, TypeError, LookupError) as error:
             raise invalid_schema(f"it is neither a .proto file nor a descriptor in base64 ({error})") from None
         self.text = text
-        self.needs_0_3 = implied or bool(FEATURES & (files.keys() - referenced.keys())) or any(one.needs_0_3 for one in imports.values())
+        imports_features = bool(FEATURES & (files.keys() - referenced.keys()))
+        own_level = RELEASE_0_3 if implied or imports_features else 0
+        self.level = max([own_level, *(one.level for one in imports.values())])
         self._names = dict(_positions(self._file.message_type, (), self._file.package))
 
     def serialized(self) -> str:

@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 from starlette.testclient import TestClient
 
+from broker.metadata.levels import FEATURE_LEVEL
 from chronik._kafka.records.reader import Record
 from gateway.node import Caller
 from gateway.registry.app import create_app
@@ -48,10 +49,10 @@ class Rights:
 
     def __init__(self, granted):
         self.granted, self.events = granted, []
-        self.finalized = True
+        self.level = FEATURE_LEVEL
 
     def is_finalized(self, level):
-        return self.finalized
+        return self.level >= level
 
     def audit(self, caller, action, result, **details):
         self.events.append((action, result, json.loads(json.dumps(details)).get("response")))

@@ -5,7 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from gateway.registry.formats import parsing
+from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASES
+from gateway.registry.formats import parsing, protobuf
 from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema
 from tests.unit.registry.harness import Api, record, text
@@ -26,14 +27,28 @@ def test_avro_comments_are_not_stored():
 @pytest.mark.parametrize(
     "schema", [P3 + "message M { confluent.type.Decimal a = 1; }", 'edition = "2023"; import "google/protobuf/java_features.proto"; message M {}']
 )
-def test_what_the_last_release_cannot_parse_waits_for_finalize(schema):
+def test_what_0_2_cannot_parse_waits_for_finalize(schema):
     api = Api()
-    api.node.finalized = False
+    api.node.level = AUTOMATIC_MAX
     assert api.register("s", schema, schemaType="PROTOBUF") == 42205 and "kraft-ctl upgrade finalize" in api.message
     assert not api.topic.records
     assert api.register("plain", P3 + 'import "confluent/type/decimal.proto"; message N {}', schemaType="PROTOBUF") == (1, 1)
-    api.node.finalized = True
+    api.node.level = RELEASE_0_3
     assert api.register("s", schema, schemaType="PROTOBUF") == (2, 1)
+
+
+def test_a_schema_waits_for_its_own_level_and_that_of_its_references(monkeypatch):
+    later, api = RELEASE_0_3 + 1, Api()
+    monkeypatch.setitem(RELEASES, later, "9.0.0")
+    monkeypatch.setattr(protobuf, "RELEASE_0_3", later)
+    base = P3 + "message Later { confluent.type.Decimal a = 1; }"
+    user = {"schemaType": "PROTOBUF", "references": [{"name": "base.proto", "subject": "base", "version": 1}]}
+    api.node.level = RELEASE_0_3
+    assert api.register("base", base, schemaType="PROTOBUF") == 42205 and "9.0.0" in api.message
+    api.node.level = later
+    assert api.register("base", base, schemaType="PROTOBUF") == (1, 1)
+    api.node.level = RELEASE_0_3
+    assert api.register("user", P3 + 'import "base.proto"; message User { Later a = 1; }', **user) == 42205
 
 
 def test_invalid_defaults_can_be_allowed():
