@@ -262,8 +262,8 @@ async def test_during_many_elections_the_server_is_loaded_when_it_is_needed(view
     await (await asyncio.wait_for(starting, 60)).stop()
 
 
-async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch):
-    monkeypatch.setattr(connections, "IDLE_SECONDS", 0.3)
+async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch, skip_time):
+    monkeypatch.setattr(connections, "IDLE_SECONDS", 3600)
     handle = await serve(view, FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", 0))
     try:
         large, silent, half = [await asyncio.open_connection("127.0.0.1", handle.port) for _ in range(3)]
@@ -275,10 +275,10 @@ async def test_connections_are_limited_in_number_size_and_time(view, monkeypatch
         with contextlib.suppress(ConnectionResetError):
             await reader.read()
         body.close()
+        skip_time(connections.IDLE_SECONDS)
         for reader, _ in (silent, half):
             with contextlib.suppress(ConnectionResetError):
                 assert await reader.read() == b""
-        monkeypatch.setattr(connections, "IDLE_SECONDS", 60)
         crowd = [await asyncio.open_connection("127.0.0.1", handle.port) for _ in range(connections.CONNECTIONS_MAX + 5)]
         ends = [asyncio.ensure_future(reader.read(1)) for reader, _ in crowd]
         await until(lambda: sum(end.done() for end in ends) == 5)

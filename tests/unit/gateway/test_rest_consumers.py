@@ -12,6 +12,7 @@ from gateway.node import Caller
 from gateway.rest import consumers, instances
 from gateway.rest.app import create_app
 from gateway.rest.tunneled import TunneledConsumer
+from tests.clock import LOOP_TURNS
 
 INSTANCE, PLACE = "/consumers/g/instances/one", TopicPartition("t", 0)
 CALLERS = {b"operator": Caller("token", "::1", True), b"namesake": Caller("token", "::1"), b"other": Caller("other", "::1")}
@@ -113,14 +114,22 @@ async def test_a_deletion_makes_room_below_the_limit(proxy):
     assert [(await client.post("/consumers/g", json={})).status_code for _ in range(2)] == [200, 429]
 
 
-async def test_an_instance_expires_only_while_it_is_idle(proxy, monkeypatch):
+async def test_an_instance_expires_only_while_it_is_idle(skip_time, proxy, monkeypatch):
     client, consumer = proxy
     stopped = asyncio.Event()
+
+    async def slow_poll(**_):
+        skip_time(2 * instances.IDLE_S)
+        for _ in range(LOOP_TURNS):
+            await asyncio.sleep(0)
+        return {}
+
     consumer.stop = AsyncMock(side_effect=stopped.set)
-    consumer.getmany = lambda **_: asyncio.sleep(0.1, {})
-    monkeypatch.setattr(instances, "IDLE_S", 0.05)
+    consumer.getmany = slow_poll
+    monkeypatch.setattr(instances, "REQUEST_S", 100 * instances.IDLE_S)
     polls = await asyncio.gather(*(client.get(f"{INSTANCE}/records") for _ in range(3)))
-    assert [one.json() for one in polls] == [[], [], []]
+    assert [one.json() for one in polls] == [[], [], []] and not stopped.is_set()
+    skip_time(instances.IDLE_S)
     await asyncio.wait_for(stopped.wait(), 30)
     assert (await client.get(f"{INSTANCE}/records")).json()["error_code"] == 40403
     assert (await client.post("/consumers/g", json={"name": "one"})).status_code == 200

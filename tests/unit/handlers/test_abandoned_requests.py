@@ -8,6 +8,7 @@ import threading
 from broker.network.request import NEVER_FLEXIBLE, Request, Route
 from broker.serving.codec_thread import INLINE_BYTES
 from broker.serving.turns import RankedLock
+from tests.clock import LOOP_TURNS
 from tests.unit.handlers.fakes import World
 
 KEY = 999
@@ -60,7 +61,8 @@ async def test_a_cancelled_request_keeps_the_thread_until_its_work_has_ended() -
     task = asyncio.create_task(thread.compute(request, INLINE_BYTES + 1, gate.wait))
     await asyncio.sleep(0)
     task.cancel()
-    await asyncio.sleep(0.01)
+    for _ in range(LOOP_TURNS):
+        await asyncio.sleep(0)
     counted = thread.memory.used_bytes
     gate.set()
     await asyncio.wait([task])

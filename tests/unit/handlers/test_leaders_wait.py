@@ -48,4 +48,4 @@ async def test_waits_no_longer_than_the_request_timeout_and_the_limit() -> None:
 
 async def test_does_not_wait_for_known_leaders() -> None:
     broker = FakeBroker()
-    await asyncio.wait_for(wait_for_leaders(broker, [broker.add_topic("old", 3)], 1000), 1)  # type: ignore[arg-type]
+    await asyncio.wait_for(wait_for_leaders(broker, [broker.add_topic("old", 3)], 1000), 60)  # type: ignore[arg-type]

@@ -83,7 +83,7 @@ async def test_a_replica_catches_up_while_clients_occupy_all_their_threads() -> 
         for _ in range(READ_THREADS):
             disk.submit_read(SimpleNamespace(run=release.wait), lambda error: None)
         disk.submit_catch_up(SimpleNamespace(run=lambda: None), read.set_result)
-        assert await asyncio.wait_for(read, 10) is None
+        assert await asyncio.wait_for(read, 60) is None
     finally:
         release.set()
         disk.stop()

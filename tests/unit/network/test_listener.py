@@ -180,7 +180,7 @@ async def test_metadata_returns_the_address_that_the_client_connected_to(node: N
 async def test_a_tls_client_is_disconnected_with_an_explanation_in_the_log(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     wire = await node.connect()
     wire.writer.write(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500))
-    assert await asyncio.wait_for(wire.reader.read(), 5) == b""
+    assert await asyncio.wait_for(wire.reader.read(), 60) == b""
     assert [record for record in caplog.records if "TLS on a plaintext port" in record.getMessage()]
 
 
@@ -194,8 +194,8 @@ async def test_stop_waits_for_requests_in_flight(node: Node) -> None:
     await until(lambda: not any(connection.reading for connection in node.listener.connections))
     assert not stopping.done()
     partition.commit()
-    assert await asyncio.wait_for(wire.receive(), 5)
-    assert await asyncio.wait_for(wire.reader.read(), 5) == b""
+    assert await asyncio.wait_for(wire.receive(), 60)
+    assert await asyncio.wait_for(wire.reader.read(), 60) == b""
     await stopping
     with pytest.raises(OSError):
         await asyncio.open_connection("127.0.0.1", node.listener.port)

@@ -63,5 +63,5 @@ async def test_a_node_stops_if_its_admin_interface_cannot_start(monkeypatch: pyt
     node.finish.set()
     monkeypatch.setattr(node_module, "Node", lambda *_: node)
     with pytest.raises(OSError, match="the port is taken"):
-        await asyncio.wait_for(node_module.run_node(None, None, fail), 5)  # type: ignore[arg-type]
+        await asyncio.wait_for(node_module.run_node(None, None, fail), 60)  # type: ignore[arg-type]
     assert node.stopped

@@ -143,7 +143,7 @@ def test_a_replica_that_the_current_metadata_lacks(monkeypatch, troubles):
     assert codes_at(troubles, 0) == ["replica_unknown"]
 
 
-async def test_an_admin_port_that_stays_busy(monkeypatch, troubles):
+async def test_an_admin_port_that_stays_busy(monkeypatch, troubles, skip_time):
     begun, free = asyncio.Event(), asyncio.Event()
 
     async def app(scope, receive, send):
@@ -152,13 +152,12 @@ async def test_an_admin_port_that_stays_busy(monkeypatch, troubles):
         await Response()(scope, receive, send)
 
     monkeypatch.setattr(connections, "CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(refusals, "LOG_SECONDS", 0.001)
     handle = await serve_app(lambda: (app, None), "127.0.0.1", 0)
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{handle.port}", trust_env=False, timeout=60) as client:
         slow, seen = asyncio.create_task(client.get("/")), []
         await begun.wait()
         for now_ms in (0, 30_000):
-            await asyncio.sleep(5 * refusals.LOG_SECONDS)
+            skip_time(refusals.LOG_SECONDS)
             seen.append(((await client.get("/")).status_code, codes_at(troubles, now_ms)))
         free.set()
         seen.append(((await slow).status_code, codes_at(troubles, 120_000)))

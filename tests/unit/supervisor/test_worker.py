@@ -20,6 +20,9 @@ from supervisor.worker import Worker
 from tests.conditions import until
 from tests.unit.supervisor.stand_in import EXITS, StandIns
 
+HOUR_S = 3600
+PATIENT = WorkersConfig(restart_delay_ms=0, health_check_timeout_ms=1000 * HOUR_S, ipc_timeout_ms=1000 * HOUR_S)
+
 
 @asynccontextmanager
 async def running(plan: WorkerPlan, limits: WorkersConfig) -> AsyncIterator[Worker]:
@@ -30,6 +33,18 @@ async def running(plan: WorkerPlan, limits: WorkersConfig) -> AsyncIterator[Work
     finally:
         await worker.stop()
         await task
+
+
+def freeze(pid: int) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    os.waitid(os.P_PID, pid, os.WSTOPPED)
+
+
+async def miss_check(worker: Worker, skip_time) -> None:
+    check = asyncio.ensure_future(worker.check())
+    await until(lambda: worker.channel.waiting)
+    skip_time(HOUR_S)
+    await check
 
 
 async def test_a_crashed_worker_is_started_again_later_each_time(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
@@ -65,13 +80,13 @@ async def test_a_program_that_cannot_be_started_counts_as_a_crash(stand_ins: Sta
         await until(lambda: "cannot be started" in worker.failed)
 
 
-async def test_a_worker_that_misses_two_health_checks_is_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(stand_ins.plan(0), WorkersConfig(restart_delay_ms=0, health_check_timeout_ms=100)) as worker:
+async def test_a_worker_that_misses_two_health_checks_is_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture, skip_time) -> None:
+    async with running(stand_ins.plan(0), PATIENT) as worker:
         await worker.ready.wait()
-        os.kill(worker.pid, signal.SIGSTOP)
-        await worker.check()
+        freeze(worker.pid)
+        await miss_check(worker, skip_time)
         assert "IPC message timeout" in caplog.text and "hangs" not in caplog.text
-        await worker.check()
+        await miss_check(worker, skip_time)
         await until(lambda: worker.crashes == 1 and worker.ready.is_set())
         assert "hangs; killing it" in caplog.text and worker.channel.errors["timeout"] == 2
 
@@ -94,7 +109,7 @@ async def test_a_worker_that_waits_for_its_cluster_is_not_killed_nor_waited_for_
     async with running(stand_ins.plan(0), WorkersConfig(grace_period_ms=0, health_check_max_failures=1, health_check_timeout_ms=60_000)) as worker:
         await until(lambda: worker.checked)
         await worker.check()
-        assert not await worker.wait_ready(0.05) and (worker.status, worker.crashes) == ("starting", 0)
+        assert not await worker.wait_ready(0) and (worker.status, worker.crashes) == ("starting", 0)
 
 
 async def test_a_worker_that_restarts_in_its_process_gets_a_new_grace_period(stand_ins: StandIns, tmp_path: Path) -> None:
@@ -107,17 +122,17 @@ async def test_a_worker_that_restarts_in_its_process_gets_a_new_grace_period(sta
 
 async def test_a_worker_that_does_not_stop_is_killed(stand_ins: StandIns, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "0.stubborn").touch()
-    async with running(stand_ins.plan(0), WorkersConfig(shutdown_timeout_ms=50)) as worker:
+    async with running(stand_ins.plan(0), WorkersConfig(shutdown_timeout_ms=0)) as worker:
         await worker.ready.wait()
     assert "did not stop within 0 s and was killed" in caplog.text
 
 
-async def test_a_slow_worker_that_answers_heartbeats_is_not_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(stand_ins.plan(0), WorkersConfig(health_check_timeout_ms=100)) as worker:
+async def test_a_slow_worker_that_answers_heartbeats_is_not_killed(stand_ins: StandIns, caplog: pytest.LogCaptureFixture, skip_time) -> None:
+    async with running(stand_ins.plan(0), PATIENT) as worker:
         await worker.ready.wait()
         for _ in range(2):
-            os.kill(pid := worker.pid, signal.SIGSTOP)
-            await worker.check()
+            freeze(pid := worker.pid)
+            await miss_check(worker, skip_time)
             assert "hangs" not in caplog.text
             os.kill(pid, signal.SIGCONT)
             await worker.heartbeat()

@@ -7,6 +7,7 @@ import json
 import socket
 import tarfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -30,11 +31,18 @@ def test_status_names_problems_and_what_to_do(node: Node) -> None:
     assert run(node, "health") == (Exit.FAILED, "degraded\n- node 3 does not respond\n  start node 3\n")
 
 
-def test_waits_until_the_cluster_is_healthy(node: Node) -> None:
+@pytest.fixture
+def pauses_of_20_s(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Time passes only between two polls, and at once."""
+    pauses: list[float] = []
+    monkeypatch.setattr("cli.ctl.cluster.time", SimpleNamespace(monotonic=lambda: 20 * len(pauses), sleep=pauses.append))
+
+
+def test_waits_until_the_cluster_is_healthy(node: Node, pauses_of_20_s: None) -> None:
     node.responses["/health"] = [(503, DEGRADED), (200, DEGRADED), (200, HEALTHY)]
-    assert run(node, "health", "--wait", "healthy") == (Exit.OK, "healthy\n")
+    assert run(node, "health", "--wait", "healthy", "--timeout", "60") == (Exit.OK, "healthy\n")
     node.responses["/health"] = [(200, DEGRADED)]
-    assert run(node, "health", "--wait", "healthy", "--timeout", "0.1")[0] == Exit.FAILED
+    assert run(node, "health", "--wait", "healthy", "--timeout", "60")[0] == Exit.FAILED
     assert run(node, "health", "--wait", "wealthy")[0] == Exit.USAGE
 
 
@@ -152,13 +160,13 @@ def test_slow_nodes_are_marked(node: Node) -> None:
     assert code == Exit.FAILED and [line.split()[-1] for line in text.splitlines()] == ["STATE", "[SLOW]", "unreachable"]
 
 
-def test_waits_until_replicas_are_in_sync(node: Node) -> None:
+def test_waits_until_replicas_are_in_sync(node: Node, pauses_of_20_s: None) -> None:
     behind = [{**MEMBERS[0], "lag_entries": 3}]
     node.responses["/admin/cluster/partitions"] = [(200, [PARTITIONS[2]])]
     node.responses["/admin/cluster/members"] = [(200, behind), (200, MEMBERS[:1])]
-    assert run(node, "wait-sync")[0] == Exit.OK
+    assert run(node, "wait-sync", "--timeout", "60")[0] == Exit.OK
     node.responses["/admin/cluster/members"] = [(200, behind)]
-    assert run(node, "wait-sync", "--timeout", "0.1")[0] == Exit.FAILED
+    assert run(node, "wait-sync", "--timeout", "60")[0] == Exit.FAILED
 
 
 def test_diagnostics_of_all_nodes_are_in_one_archive(node: Node, tmp_path: Path) -> None:
@@ -188,7 +196,13 @@ def test_the_next_node_is_asked_if_one_is_down(node: Node) -> None:
 
 def test_a_node_that_hangs_is_left_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """It accepts connections, because the system does that for a stopped process. A change must not wait there."""
-    monkeypatch.setattr("cli.ctl.admin.PATIENCE_S", 0.05)
+    exchange = Admin._exchange
+
+    def patient_with_the_good_node(admin, address, timeout_s, *request):
+        return exchange(admin, address, 60 if node.address.endswith(f":{address[1]}") else timeout_s, *request)
+
+    monkeypatch.setattr(Admin, "_exchange", patient_with_the_good_node)
+    monkeypatch.setattr("cli.ctl.admin.PATIENCE_S", 0.01)
     node.responses |= {"/health/live": [(200, {})], "/change": [(200, {"done": True})]}
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         admin = Admin(f"127.0.0.1:{hanging.getsockname()[1]},{node.address}", 30)

@@ -50,8 +50,8 @@ async def fail(sender: int, payload: bytes) -> bytes:
 async def test_calls_by_id_by_address_and_to_ourselves(make_node: MakeNode) -> None:
     one, two = await started(make_node, 1), await started(make_node, 2)
     introduce(one, two)
-    assert await one.network.call(2, "echo", b"x", 5000) == b"1:x"
-    assert await one.network.call(two.address, "echo", bytes(5 << 20), 5000) == b"1:" + bytes(5 << 20)
+    assert await one.network.call(2, "echo", b"x", 60_000) == b"1:x"
+    assert await one.network.call(two.address, "echo", bytes(5 << 20), 60_000) == b"1:" + bytes(5 << 20)
     assert await one.network.call(1, "echo", b"me") == b"1:me"
     assert await asyncio.gather(*(one.network.call(2, "echo", b"%d" % i) for i in range(50))) == [b"1:%d" % i for i in range(50)]
 
@@ -65,14 +65,14 @@ async def test_errors_of_the_method_are_returned(make_node: MakeNode, caplog: py
     one, two = await started(make_node, 1), await started(make_node, 2)
     introduce(one, two)
     with pytest.raises(RemoteError, match="not the controller") as own:
-        await one.network.call(2, "fail", b"own", 5000)
+        await one.network.call(2, "fail", b"own", 60_000)
     assert own.value.code == 41
     with pytest.raises(RemoteError, match="fail failed on node 2; see its log") as surprise:
-        await one.network.call(2, "fail", b"secret", 5000)
+        await one.network.call(2, "fail", b"secret", 60_000)
     assert surprise.value.code == FAILED_CODE
     assert "KeyError" in caplog.text
     with pytest.raises(RemoteError, match="serves no method 'none'") as unknown:
-        await one.network.call(2, "none", b"", 5000)
+        await one.network.call(2, "none", b"", 60_000)
     assert unknown.value.code == UNKNOWN_METHOD_CODE
 
 
@@ -87,23 +87,27 @@ async def test_a_failed_call_reports_whether_it_may_have_been_executed(make_node
         return b""
 
     two.network.serve("hang", hang)
-    with pytest.raises(UnreachableError, match="did not respond to hang within 300 ms") as late:
-        await one.network.call(2, "hang", b"", 300)
+    running = asyncio.create_task(one.network.call(2, "hang", b"", 600_000))
+    await entered.wait()
+    with pytest.raises(UnreachableError, match="did not respond to hang within 1 ms") as late:
+        await one.network.call(2, "hang", b"", 1)
     assert late.value.unknown
-    assert entered.is_set()
     with pytest.raises(UnreachableError, match="node 9 is unknown") as unknown_node:
         await one.network.call(9, "echo", b"")
     assert not unknown_node.value.unknown
     await two.network.stop()
+    with pytest.raises(UnreachableError) as interrupted:
+        await running
+    assert interrupted.value.unknown
     with pytest.raises(UnreachableError, match="unreachable for echo") as gone:
-        await one.network.call(two.address, "echo", b"", 5000)
+        await one.network.call(two.address, "echo", b"", 60_000)
     # The first calls may use the breaking connection; then their result is unknown. A refused connection proves that it was not executed.
     for _ in range(100):
         if not gone.value.unknown:
             break
         await asyncio.sleep(0.05)
         with pytest.raises(UnreachableError) as gone:
-            await one.network.call(two.address, "echo", b"", 5000)
+            await one.network.call(two.address, "echo", b"", 60_000)
     assert not gone.value.unknown
 
 
@@ -112,11 +116,11 @@ async def test_calls_work_as_soon_as_the_node_has_started(make_node: MakeNode) -
     port = two.network.port
     await two.network.stop()
     with pytest.raises(UnreachableError):
-        await one.network.call(f"127.0.0.1:{port}", "echo", b"", 2000)
+        await one.network.call(f"127.0.0.1:{port}", "echo", b"", 60_000)
     await started(make_node, 2, port=port)
     for _ in range(100):
         try:
-            assert await one.network.call(f"127.0.0.1:{port}", "echo", b"x", 2000) == b"1:x"
+            assert await one.network.call(f"127.0.0.1:{port}", "echo", b"x", 60_000) == b"1:x"
             break
         except UnreachableError:
             await asyncio.sleep(0.05)
@@ -138,20 +142,20 @@ async def test_calls_need_the_same_cluster(make_node: MakeNode, caller: bytes, c
     one, two = await started(make_node, 1, cluster_id=caller), await started(make_node, 2, cluster_id=callee)
     for method, allowed in (("hello", open_method), ("echo", closed_method)):
         if allowed:
-            assert await one.network.call(two.address, method, b"x", 5000) == b"1:x"
+            assert await one.network.call(two.address, method, b"x", 60_000) == b"1:x"
         else:
             with pytest.raises(RemoteError) as refused:
-                await one.network.call(two.address, method, b"x", 5000)
+                await one.network.call(two.address, method, b"x", 60_000)
             assert refused.value.code == WRONG_CLUSTER_CODE
 
 
 async def test_a_node_that_a_recovery_left_behind_learns_it_and_stops(make_node: MakeNode) -> None:
     old, new = await started(make_node, 1), await started(make_node, 2, cluster_id=next_recovery(CLUSTER))
     with pytest.raises(RemoteError, match="has data from before the cluster was recovered"):
-        await new.network.call(old.address, "echo", b"x", 5000)
+        await new.network.call(old.address, "echo", b"x", 60_000)
     assert new.fatal == old.fatal == []
     with pytest.raises(RemoteError, match="was recovered without node 1"):
-        await old.network.call(new.address, "hello", b"x", 5000)
+        await old.network.call(new.address, "hello", b"x", 60_000)
     assert [type(error) for error in old.fatal] == [DataDirectoryError]
     old.fatal.clear()
 
@@ -160,7 +164,7 @@ async def test_a_removed_node_is_refused(make_node: MakeNode) -> None:
     one, two = await started(make_node, 1), await started(make_node, 2)
     two.network.set_peers({}, removed=frozenset({1}))
     with pytest.raises(RemoteError, match="removed"):
-        await one.network.call(two.address, "hello", b"", 5000)
+        await one.network.call(two.address, "hello", b"", 60_000)
 
 
 async def test_running_calls_are_limited(make_node: MakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,10 +178,10 @@ async def test_running_calls_are_limited(make_node: MakeNode, monkeypatch: pytes
         return b"done"
 
     two.network.serve("wait", wait)
-    first = asyncio.create_task(one.network.call(two.address, "wait", b"", 5000))
+    first = asyncio.create_task(one.network.call(two.address, "wait", b"", 60_000))
     await entered.wait()
     with pytest.raises(RemoteError) as busy:
-        await one.network.call(two.address, "echo", b"", 5000)
+        await one.network.call(two.address, "echo", b"", 60_000)
     assert busy.value.code == BUSY_CODE
     leave.set()
     assert await first == b"done"
@@ -187,7 +191,7 @@ async def test_open_channels_are_limited(make_node: MakeNode, monkeypatch: pytes
     monkeypatch.setattr(calls, "CHANNELS_MAX", 1)
     one, two, three = await started(make_node, 1), await started(make_node, 2), await started(make_node, 3)
     for node in (two, three, two, three):
-        assert await one.network.call(node.address, "echo", b"x", 5000) == b"1:x"
+        assert await one.network.call(node.address, "echo", b"x", 60_000) == b"1:x"
     assert len(one.network._call_client._channels) == 1
 
 

@@ -114,7 +114,7 @@ async def main():
     await network.start()
     network.attach(Recorder())
     print(network.port, flush=True)
-    await asyncio.sleep(60)
+    await asyncio.sleep(600)
 
 asyncio.run(main())
 """
@@ -162,6 +162,11 @@ async def test_a_killed_process_is_reported_as_refusing_connections(make_node: M
 
 
 async def test_a_frozen_process_is_lost_but_not_reported_as_refusing(make_node: MakeNode) -> None:
+    """gRPC's timers run in real time. So the test allows further losses, which a slow machine causes."""
+
+    def lanes() -> int:
+        return one.recorder.opened(2, True) - len(one.recorder.lost(2, True))
+
     one = make_node(1, config=replace(CONFIG, keepalive_time_ms=200, keepalive_timeout_ms=300))
     await one.start()
     victim = await asyncio.create_subprocess_exec(sys.executable, "-c", VICTIM, cwd=ROOT, stdout=asyncio.subprocess.PIPE)
@@ -169,12 +174,12 @@ async def test_a_frozen_process_is_lost_but_not_reported_as_refusing(make_node: 
         assert victim.stdout is not None
         port = int(await victim.stdout.readline())
         one.network.set_peers({2: f"127.0.0.1:{port}"})
-        await until(lambda: one.recorder.opened(2, True) == 2, "both lanes")
+        await until(lambda: lanes() == 2, "both lanes")
         victim.send_signal(signal.SIGSTOP)
-        await until(lambda: len(one.recorder.lost(2, True)) == 2, "the loss of both lanes")
-        assert one.recorder.lost(2, True) == [False, False]
+        await until(lambda: lanes() == 0, "the loss of both lanes")
+        assert not any(one.recorder.lost(2, True))
         victim.send_signal(signal.SIGCONT)
-        await until(lambda: one.recorder.opened(2, True) == 4, "the return")
+        await until(lambda: lanes() == 2, "the return")
     finally:
         if victim.returncode is None:
             victim.kill()
@@ -350,12 +355,12 @@ async def test_exchange_without_identity_is_refused(make_node: MakeNode) -> None
 async def test_probe_distinguishes_refused_from_other_errors(make_node: MakeNode) -> None:
     one = make_node(1)
     await one.start()
-    assert await probe(one.address, 2000) == ""
-    assert await probe(f"localhost:{one.network.port}", 2000) == ""
+    assert await probe(one.address, 60_000) == ""
+    assert await probe(f"localhost:{one.network.port}", 60_000) == ""
     address = one.address
     await one.network.stop()
-    assert await probe(address, 2000) == "refused"
-    assert await probe(address.replace("127.0.0.1", "localhost"), 2000) == "refused"
+    assert await probe(address, 60_000) == "refused"
+    assert await probe(address.replace("127.0.0.1", "localhost"), 60_000) == "refused"
     assert await probe("host.invalid:1", 2000) not in ("", "refused")
 
 
@@ -365,4 +370,4 @@ async def test_an_unusable_address_of_one_peer_stops_nobody(make_node: MakeNode,
     one.network.set_peers({2: two.address, 3: address})
     await until(lambda: attempts.count(address) >= 4, "several attempts")  # `make_node` checks that there was no fatal error
     assert one.network.send_request(2, Lane.DATA, [b"x"])
-    assert "is not an address" in await probe(address, 2000)
+    assert "is not an address" in await probe(address, 60_000)

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import logging
 import os
+import re
 import threading
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,6 +27,7 @@ from wal.entry import GroupId, group_id
 
 MakeNode = Callable[..., Node]
 GROUP = group_id(b"topic-id-of-16-b", 3)
+HOUR_S = 3600
 
 
 class Files:
@@ -73,7 +75,7 @@ class Writer:
         assert threading.get_ident() != self.files.loop_thread
         self.files.calls.append("write")
         if self.files.gate is not None:
-            self.files.gate.wait(20)
+            self.files.gate.wait(60)
         if self.files.fail is not None:
             raise self.files.fail
         assert position == self.file.tell()
@@ -94,7 +96,14 @@ class Writer:
 async def send(node: Node, peer: int = 2, index: int = 9) -> bool:
     done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
     node.network.send_snapshot(peer, GROUP, index, 4, done.set_result)
-    return await asyncio.wait_for(done, 20)
+    return await done
+
+
+async def expire(task: asyncio.Future[Any], skip_time) -> None:
+    """Let hours pass until `task` has ended. Its timer may not be set yet."""
+    while not task.done():
+        await asyncio.wait([task], timeout=0.01)
+        skip_time(0 if task.done() else HOUR_S)
 
 
 async def sender_and_receiver(make_node: MakeNode, tmp_path: Path, content: bytes, **config: Any) -> tuple[Node, Node, Files, Files]:
@@ -149,11 +158,14 @@ async def test_a_disk_error_of_the_receiver_fails_the_transfer_which_can_be_repe
     assert Path(two.recorder.snapshots[0][4]).read_bytes() == content
 
 
-async def test_a_too_slow_receiver_causes_a_timeout(make_node: MakeNode, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    one, two, _, receiver = await sender_and_receiver(make_node, tmp_path, bytes(3000), snapshot_timeout_ms=300)
+async def test_a_too_slow_receiver_causes_a_timeout(make_node: MakeNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, skip_time) -> None:
+    one, two, _, receiver = await sender_and_receiver(make_node, tmp_path, bytes(3000), snapshot_timeout_ms=1000 * HOUR_S)
     receiver.gate = threading.Event()
-    assert not await send(one)
-    assert "error=TIMEOUT: the receiver did not confirm the snapshot within 0.3 s" in caplog.text
+    sending = asyncio.create_task(send(one))
+    await until(lambda: receiver.calls, "the write")
+    await expire(sending, skip_time)
+    assert not sending.result()
+    assert re.search("error=TIMEOUT: the receiver (did not confirm the snapshot within|accepted no data for) 3600 s", caplog.text)
     receiver.gate.set()
     await until(lambda: receiver.aborted == 1, "the abort")
     assert receiver.calls[-1] == "abort"
@@ -250,13 +262,15 @@ async def test_invalid_chunks_are_refused(make_node: MakeNode, tmp_path: Path, c
     assert list(tmp_path.iterdir()) == []
 
 
-async def test_a_transfer_without_progress_times_out(make_node: MakeNode, tmp_path: Path) -> None:
-    two, receiver = make_node(2, config=replace(CONFIG, snapshot_timeout_ms=200)), Files(tmp_path)
+async def test_a_transfer_without_progress_times_out(make_node: MakeNode, tmp_path: Path, skip_time) -> None:
+    two, receiver = make_node(2, config=replace(CONFIG, snapshot_timeout_ms=1000 * HOUR_S)), Files(tmp_path)
     await two.start(receiver=receiver)
     async with grpc.aio.insecure_channel(two.address) as channel:
         call = rpc.RaftServiceStub(channel).InstallSnapshot()
         await call.write(chunk(0, b"ab", 4))
-        answer = await call
+        await until(lambda: receiver.calls, "the write")
+        await expire(answering := asyncio.ensure_future(call), skip_time)
+    answer = answering.result()
     assert answer.error == pb.TIMEOUT
     assert answer.position == 2
     await until(lambda: receiver.aborted == 1, "the abort")
