@@ -16,7 +16,7 @@ SECTIONS = {
     "getting-started": ["Overview <../README>"],
     "guides": [],
     "operations": [],
-    "reference": ["../CHANGELOG"],
+    "reference": ["../CHANGELOG", "../SECURITY"],
     "internals": ["../ARCHITECTURE", "../CONTRIBUTING", "formats/README", "adr/README"],
 }
 """Each folder, and the pages from elsewhere that its section also lists."""
@@ -24,7 +24,7 @@ SECTIONS = {
 project = html_title = "Chronik"
 extensions = ["myst_parser"]
 root_doc = "docs/README"
-include_patterns = ["docs/**.md", "README.md", "CHANGELOG.md", "ARCHITECTURE.md", "CONTRIBUTING.md"]
+include_patterns = ["docs/**.md", "README.md", "CHANGELOG.md", "SECURITY.md", "ARCHITECTURE.md", "CONTRIBUTING.md"]
 exclude_patterns = [".*", "build", "web"]
 myst_heading_anchors = 4
 smartquotes = False
