@@ -13,12 +13,17 @@ from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import chronik
 from benchmarks.ports import free_ports
+from tests import forks
+from tests.forks.process import Fork
 
 ROOT = Path(__file__).parent.parent
 LOOPBACK = "127.0.0.1"
+NODES: WeakSet[NodeProcess] = WeakSet()
+"""All nodes of this process, for `tests.shared_clusters`."""
 
 
 class EndedError(Exception):
@@ -52,9 +57,12 @@ class NodeProcess:
         self.environment = environment
         self.program = chronik.program()  # another version for tests of upgrades
         self.flags: list[str] = []
-        self.process: subprocess.Popen[bytes] | None = None
+        self.forked = True  # False for tests of a node's own start: its imports, its memory, its command line
+        self.process: subprocess.Popen[bytes] | Fork | None = None
         self.log = directory / "node.log"
         self.fault_file = directory / "faults.json"
+        self.started_with: dict[str, str] = {}
+        NODES.add(self)
 
     def faults(self, **what: int | bool | None) -> None:
         """Set the disk faults of this node (`wal.tools.faults`); without arguments remove them."""
@@ -65,17 +73,14 @@ class NodeProcess:
     def start(self, **environment: str) -> None:
         assert self.process is None or self.process.poll() is not None, f"node {self.node} runs already"
         self.directory.mkdir(parents=True, exist_ok=True)
-        # With cached bytecode, as in ordinary installations: otherwise each start would compile all sources.
-        inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
-        with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(
-                [*self.program, "start", *self.flags],
-                cwd=ROOT,
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                env={**inherited, **self.settings(), **environment},
-            )
+        self.started_with = environment
+        variables = {**forks.environment(), **self.settings(), **environment}
+        with open(os.devnull, "rb") as nothing, open(self.log, "ab") as log:
+            if self.forked and self.program == chronik.program():
+                streams = [nothing.fileno(), log.fileno(), log.fileno()]
+                self.process = Fork(forks.address(), ["chronik-server", "start", *self.flags], str(ROOT), variables, streams)
+            else:
+                self.process = subprocess.Popen([*self.program, "start", *self.flags], cwd=ROOT, stdin=nothing, stdout=log, stderr=log, env=variables)
 
     def settings(self) -> dict[str, str]:
         """Its configuration, as environment variables."""
