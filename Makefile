@@ -31,26 +31,34 @@ compiled: $(STAMP)
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
 
-# Runs the tests with the given marks. Those with real nodes have processes of their own, because their clients leave threads behind. The second
-# argument says how many: the quick tests mostly wait, but each slow one keeps a core busy, and starved nodes lose their leaders.
-WITH_NODES := tests/integration tests/packaging tests/releases tests/testing
-PARALLEL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
-define run_tests
-$(PARALLEL) -n 2 -m '$(1)' $(addprefix --ignore=,$(WITH_NODES))
-$(PARALLEL) -n $(2) -m '$(1)' $(WITH_NODES)
-endef
+RUN := $(BIN)/python -m tests.run
 
-# Every layer, and real clusters of three nodes.
+# Quick tests of every layer, and real clusters of three nodes. Random tests try a tenth of their examples; TEST_EXAMPLES=all runs them all.
 test: $(STAMP)
-	$(call run_tests,not slow and not long,3)
+	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m 'not slow and not long'
 
-# What `make test` leaves out: many seeds of the simulator, most kills and restarts of real nodes, the wheel.
+# The other tests of CI: kills, upgrades and restores of real nodes, mutants, the wheel. With a C compiler, the nodes run compiled.
 test-slow: $(STAMP)
-	$(call run_tests,slow and not long,2)
+	-$(BIN)/python -m tests.packaging.build
+	CHRONIK_COMPILED=auto $(RUN) -m 'slow and not long'
 
-# Nodes are restarted, added, removed, killed and upgraded while clients work.
+# Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
 test-long: $(STAMP)
 	$(BIN)/python -m pytest -m long
+
+RELEASE_CHECKS := test-long test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
+
+# Everything that CI leaves out, for many hours. It goes on after a failure, and lists what failed. Parts that need root, Java or Go say when they are skipped.
+release-check: $(STAMP)
+	@failed=; for target in $(RELEASE_CHECKS) $(foreach suite,$(SUITES),'conformance SUITE=$(suite)'); do \
+		$(MAKE) $$target || failed="$$failed\n  make $$target"; \
+	done; \
+	if [ -n "$$failed" ]; then printf "FAILED:$$failed\n"; exit 1; fi; \
+	echo "No check has failed. Search the output for SKIPPED to see what could not run here."
+
+# The property tests with new random examples; elsewhere they are seeded.
+test-random: $(STAMP)
+	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'not long' -n logical tests/property tests/unit
 
 # Real nodes with what docker-compose.yml and the Helm chart render. Needs helm, docker-compose, kcat and network namespaces, or says so.
 containers: $(STAMP)
@@ -58,11 +66,11 @@ containers: $(STAMP)
 
 # Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
 test-fast: $(STAMP)
-	$(BIN)/python -m pytest -m 'not slow and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
+	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
 
-# All tests on the compiled modules. TESTS='tests/unit tests/property' selects some.
+# The tests of CI on the compiled modules. TESTS='tests/unit tests/property' selects some.
 test-compiled: compiled
-	CHRONIK_COMPILED=1 $(BIN)/python -m pytest $(TESTS)
+	CHRONIK_COMPILED=1 $(BIN)/python -m pytest -m 'not long' $(TESTS)
 
 # Tests with the oldest and with the newest dependencies that pyproject.toml allows. VERSIONS=oldest selects one.
 test-versions: $(STAMP)

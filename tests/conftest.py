@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from broker.version import running
+from tests.examples import examples
 
 pytest_plugins = ["chronik.pytest_plugin"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
@@ -53,10 +52,10 @@ SLOW = (
     "simulation/test_undelete.py",
 )
 """Files of `make test-slow`, besides the tests that are marked `slow` or need the wheel. The longest run first, to keep all cores busy."""
-_BUILD = pytest.StashKey["subprocess.Popen[bytes]"]()
-# No test may fail because the machine is slow.
-settings.register_profile("chronik", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("chronik")
+# No test may fail because the machine is slow, or by chance. `make release-check` asks for new examples.
+settings.register_profile("seeded", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=examples(100), derandomize=True)
+settings.register_profile("random", settings.get_profile("seeded"), derandomize=False, print_blob=True)
+settings.load_profile("random" if os.environ.get("TEST_EXAMPLES") == "random" else "seeded")
 
 
 def pytest_report_header() -> str:
@@ -79,11 +78,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def _turn(item: pytest.Item) -> int:
-    """When the file of a test runs. The wheel is built during the tests before those that need it. Unit tests are last, because they are short."""
     name = _file(item)
-    if name in SLOW:
-        return SLOW.index(name)
-    return len(SLOW) + (2 if "unit" in item.path.parts else _needs_wheel(item))
+    return SLOW.index(name) if name in SLOW else len(SLOW)
 
 
 def _file(item: pytest.Item) -> str:
@@ -92,23 +88,6 @@ def _file(item: pytest.Item) -> str:
 
 def _needs_wheel(item: pytest.Item) -> bool:
     return "wheel" in getattr(item, "fixturenames", ())
-
-
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Start to build the wheel if a test needs it and other tests run first. The fixture waits for it."""
-    if session.config.option.collectonly or os.environ.get("PYTEST_XDIST_WORKER", "gw0") != "gw0":
-        return
-    if any(map(_needs_wheel, session.items)) and not _needs_wheel(session.items[0]):
-        session.config.stash[_BUILD] = subprocess.Popen(
-            [sys.executable, "-m", "tests.packaging.build"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-
-
-def pytest_unconfigure(config: pytest.Config) -> None:
-    build = config.stash.get(_BUILD, None)
-    if build is not None and build.poll() is None:
-        build.terminate()
-        build.wait()
 
 
 @pytest.fixture(scope="session")

@@ -94,7 +94,7 @@ def main() -> int:
     parser.add_argument("--skip-fsync", action="store_true", help="run nodes that do not call fsync: records must be lost")
     options = parser.parse_args()
     if reason := why_unusable():
-        print(f"skipped: {reason}")
+        print(f"SKIPPED: {reason}")
         return 0
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node and no mount is left behind
     with tempfile.TemporaryDirectory(prefix="chronik-power-", dir=options.dir) as directory:

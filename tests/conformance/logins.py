@@ -12,7 +12,7 @@ from tests.login_site import login_site
 
 def main():
     if not (shutil.which("java") and shutil.which("mvn")):
-        print("skipped: needs java and mvn")
+        print("SKIPPED: needs java and mvn")
         return 0
     fetch()
     with tempfile.TemporaryDirectory() as folder, login_site(Path(folder)) as site:

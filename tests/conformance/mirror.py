@@ -247,7 +247,7 @@ def main():
     arguments = parser.parse_args()
     jars.JARS = arguments.jars
     if jars.missing():
-        print(f"skipped: {jars.missing()}")
+        print(f"SKIPPED: {jars.missing()}")
         return
     kafka.HEAP, kafka.COLLECTOR = ("-Xmx512m",), SMALL_JVM
     if arguments.only != "load":

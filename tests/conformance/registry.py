@@ -10,7 +10,7 @@ from chronik.testing import Cluster
 
 def main() -> None:
     if shutil.which("go") is None:
-        print("skipped: go is not installed")
+        print("SKIPPED: go is not installed")
         return
     with TemporaryDirectory() as directory:
         program = Path(directory, "registry")
