@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from broker.security.jaas import PLAIN_MODULE
 from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
-from tests.integration.test_security import kraft_ctl
+from tests.integration.commands import kraft_ctl
 from tests.issuer import LocalIssuer
 from tests.processes import ProcessCluster, free_ports
 

@@ -33,8 +33,8 @@ from chronik._kafka.protocol._generated.list_partition_reassignments import List
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
+from tests.integration.nodes import leader_of_metadata, submit
 from tests.integration.support import ADMIN, QUIET
-from tests.integration.test_membership import leader_of_metadata, submit
 from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
 from tests.wire import Wire
 from wal.entry import META_TOPIC

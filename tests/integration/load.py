@@ -136,8 +136,9 @@ class Load:
         """The longest time without an acknowledgement."""
         return max((b - a for (a, _), (b, _) in pairwise(self.acknowledged)), default=0.0)
 
-    def problems(self) -> list[str]:
-        """Call it after the end, while the cluster still runs."""
+    def problems(self, restored: ProcessCluster | None = None) -> list[str]:
+        """Call it after the end, while the cluster still runs, or with a cluster that was restored from its backup."""
+        self._cluster = restored or self._cluster
         found = list(self.failures)
         acknowledged = [value for _, value in self.acknowledged]
         for what, seen, wanted in (
@@ -157,6 +158,7 @@ class Load:
             {
                 "bootstrap.servers": self._cluster.bootstrap,
                 "group.id": f"check-{topic}",
+                "enable.auto.commit": False,
                 "auto.offset.reset": "earliest",
                 "enable.partition.eof": True,
                 "fetch.wait.max.ms": 10,

@@ -16,13 +16,14 @@ from __future__ import annotations
 import itertools
 import os
 import re
+import shlex
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.processes import ROOT, ProcessCluster
+from tests import forks
+from tests.processes import ProcessCluster
 
 PART = re.compile(r"<!-- scene: (?P<scene>.*?) -->|```console\n(?P<block>.*?)```", re.DOTALL)
 STEP = re.compile(r"^(?=[$#] )", re.MULTILINE)
@@ -81,8 +82,8 @@ class Runner:
         self._wrong: list[str] = []
         self._programs = folder / "bin"
         self._programs.mkdir()
-        for name, module in (("kraft-ctl", "ctl"), ("chronik-server", "__main__")):
-            self._program(name, f'exec {sys.executable} -P {ROOT / "chronik" / f"{module}.py"} "$@"')
+        for name in ("kraft-ctl", "chronik-server"):
+            self._program(name, f'exec {shlex.join(forks.command(name))} "$@"')
         self._program("journalctl", 'exec grep -v CHRONIK_TEST_FAULTS "$NODE_LOG"')
 
     def _program(self, name: str, text: str) -> None:

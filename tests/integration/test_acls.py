@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,9 +29,9 @@ from chronik._kafka.client.login import Login
 from chronik._kafka.client.topics import ALL_BROKERS, change_settings
 from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 from chronik.testing import Cluster
-from cli.ctl.app import app
-from tests.integration.test_live import ask, feed, receive
-from tests.integration.test_security import PASSWORD, kraft_ctl, wait_same
+from tests.integration.commands import PASSWORD, kraft_ctl
+from tests.integration.feeds import ask, feed, receive
+from tests.integration.nodes import wait_same
 from tests.processes import ProcessCluster
 
 EVERY_ACL = AclFilter(Resource.ANY, None, Pattern.ANY, None, None, Operation.ANY, Permission.ANY)
@@ -78,16 +76,11 @@ def admin(cluster: Cluster) -> AdminClient:
     return AdminClient(login(cluster, "admin"))
 
 
-def ctl(cluster: Cluster, *command: str, user: str = "admin") -> tuple[int, str]:
-    """Run a command of `kraft-ctl`; (exit code, output)."""
-    from typer.testing import CliRunner
-
-    environment = {"CHRONIKCTL_BOOTSTRAP_SERVERS": cluster.bootstrap_servers, "CHRONIKCTL_USER": user, "CHRONIKCTL_PASSWORD": f"password of {user}"}
-    errors = io.StringIO()
-    with contextlib.redirect_stderr(errors):
-        found = CliRunner().invoke(app, [*command, "--sasl-mechanism", "SCRAM-SHA-256"], env=environment)
+def as_user(cluster: Cluster, *command: str, user: str = "admin") -> tuple[int, str]:
+    """Run `kraft-ctl`, and wait until all nodes enforce what it has changed. Returns (exit code, output)."""
+    done = kraft_ctl(cluster, *command, "--sasl-mechanism", "SCRAM-SHA-256", CHRONIKCTL_USER=user, CHRONIKCTL_PASSWORD=f"password of {user}")
     wait_enforced(cluster)
-    return found.exit_code, found.output + errors.getvalue()
+    return done.returncode, done.stdout + done.stderr
 
 
 def produced(producer: Producer, topic: str) -> int:
@@ -108,7 +101,7 @@ def consumed(consumer: Consumer) -> bytes | int:
 
 
 def test_without_rights_nothing_is_visible(cluster: Cluster) -> None:
-    assert ctl(cluster, "topic", "list", user="carl") == (0, "no topics\n")
+    assert as_user(cluster, "topic", "list", user="carl") == (0, "no topics\n")
     assert AdminClient({"bootstrap.servers": cluster.bootstrap_servers}).list_topics(timeout=30).topics == {}
     carl = AdminClient(login(cluster, "carl"))
     with pytest.raises(KafkaException) as refused:
@@ -166,7 +159,7 @@ def test_a_transaction_with_the_least_rights(cluster: Cluster) -> None:
         ("tina", "--operation", "read", "--topic", "orders", "--group", "tina"),
         ("ann", "--producer", "--topic", "orders"),
     ):
-        assert ctl(cluster, "acl", "add", *command)[0] == 0
+        assert as_user(cluster, "acl", "add", *command)[0] == 0
     assert produced(Producer(login(cluster, "ann")), "orders") == 0
     consumer = Consumer(login(cluster, "tina") | {"group.id": "tina", "auto.offset.reset": "earliest", "enable.auto.commit": False})
     consumer.subscribe(["orders"])
@@ -210,24 +203,24 @@ def test_kafka_python_manages_acls(cluster: Cluster) -> None:
 
 
 def test_kraft_ctl_manages_acls(cluster: Cluster) -> None:
-    code, text = ctl(cluster, "acl", "add", "carl", "--consumer", "--topic", "logs-", "--group", "carl", "--prefix")
+    code, text = as_user(cluster, "acl", "add", "carl", "--consumer", "--topic", "logs-", "--group", "carl", "--prefix")
     assert (code, "User:carl  allow       read       topic     logs-…" in text) == (0, True), text
-    assert ctl(cluster, "acl", "add", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 0
-    rows = json.loads(ctl(cluster, "acl", "list", "carl", "--topic", "logs-secret", "--format", "json")[1])
+    assert as_user(cluster, "acl", "add", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 0
+    rows = json.loads(as_user(cluster, "acl", "list", "carl", "--topic", "logs-secret", "--format", "json")[1])
     assert {(row["permission"], row["operation"], row["pattern"]) for row in rows} == {
         ("allow", "read", "prefixed"),
         ("allow", "describe", "prefixed"),
         ("deny", "all", "literal"),
     }
-    assert ctl(cluster, "acl", "remove", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 0
-    assert ctl(cluster, "acl", "remove", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 4
-    assert ctl(cluster, "acl", "remove", "carl", "--all", "--yes")[0] == 0
-    assert ctl(cluster, "acl", "list", "carl")[1] == "no ACLs\n"
-    assert ctl(cluster, "acl", "list", user="ann")[0] == 5, "only who may describe the cluster"
+    assert as_user(cluster, "acl", "remove", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 0
+    assert as_user(cluster, "acl", "remove", "carl", "--operation", "all", "--topic", "logs-secret", "--deny")[0] == 4
+    assert as_user(cluster, "acl", "remove", "carl", "--all", "--yes")[0] == 0
+    assert as_user(cluster, "acl", "list", "carl")[1] == "no ACLs\n"
+    assert as_user(cluster, "acl", "list", user="ann")[0] == 5, "only who may describe the cluster"
 
 
 def test_acls_outlive_a_restart(cluster: Cluster, admin: AdminClient) -> None:
-    assert ctl(cluster, "acl", "add", "carl", "--operation", "describe", "--topic", "secret")[0] == 0
+    assert as_user(cluster, "acl", "add", "carl", "--operation", "describe", "--topic", "secret")[0] == 0
     cluster.restart()
     assert set(AdminClient(login(cluster, "carl")).list_topics(timeout=30).topics) == {"secret"}
 

@@ -2,8 +2,6 @@
 
 import io
 import json
-import subprocess
-import sys
 import tarfile
 from contextlib import ExitStack
 
@@ -14,8 +12,9 @@ from websockets.sync.client import connect
 
 from benchmarks.ports import free_base
 from cli.certificates import folder
+from tests.integration.commands import kraft_ctl
 from tests.issuer import LocalIssuer
-from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.processes import ProcessCluster, wait_until
 from wal.system import tls_context
 
 pytestmark = pytest.mark.slow
@@ -52,14 +51,7 @@ class Secured:
         self.node = self.cluster.nodes[1]
 
     def ctl(self, line, user="", text=""):
-        environment = {
-            "CHRONIKCTL_ADMIN": f"127.0.0.1:{self.node.admin}",
-            "CHRONIKCTL_BOOTSTRAP_SERVERS": self.cluster.bootstrap,
-            "CHRONIKCTL_USER": user,
-            "CHRONIKCTL_PASSWORD": f"secret:{user}",
-        }
-        command = [sys.executable, "-P", ROOT / "chronik/ctl.py", *line.split()]
-        done = subprocess.run(command, env=environment, input=text, capture_output=True, text=True, check=False)
+        done = kraft_ctl(self.cluster, *line.split(), text=text, CHRONIKCTL_USER=user, CHRONIKCTL_PASSWORD=f"secret:{user}")
         return done.stderr if done.returncode else "ok"
 
     def context(self, certificate=None):

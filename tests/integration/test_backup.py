@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 from cli import completeness
-from tests.integration.test_workers import Load, Machine, read_all, running
+from tests.integration.commands import kraft_ctl
+from tests.integration.machine import Load, Machine, read_all, running
 from tests.processes import ROOT
 
 PAGE = (ROOT / "docs" / "operations" / "backup.md").read_text()
 
 
 def verify(path: Path) -> tuple[int, str]:
-    done = subprocess.run([sys.executable, "-m", "chronik.ctl", "verify-data", str(path)], capture_output=True, text=True, check=False)
+    done = kraft_ctl(None, "verify-data", str(path))
     return done.returncode, done.stdout
 
 

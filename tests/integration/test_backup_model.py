@@ -16,33 +16,18 @@ from confluent_kafka.admin import AdminClient
 from broker.backup.archive import Archive
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
+from tests.integration.buckets import TIERED, VALUES, environment_of, group_of, replacing, wait_saved, wait_tier
+from tests.integration.commands import ctl
 from tests.integration.support import ADMIN, QUIET, consume, make_topic, produce, producer_of, wait_applied
-from tests.integration.test_bucket import minio  # noqa: F401
-from tests.integration.test_mirror import ctl
-from tests.integration.test_restore import GROUPS, group_of, restoring, wait_saved
-from tests.integration.test_tiering import TIERED, VALUES, wait_tier
 from tests.processes import ProcessCluster, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-OFTEN = {"CHRONIK_KAFKA__LOG_CLEANER_BACKOFF_MS": "300", "CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "500"}
 KINDS = {
     "plain": {},
     "tiered": {**TIERED, "segment.ms": "500"},
     "table": {"cleanup.policy": "compact", "segment.ms": "500", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "100"},
 }
-
-
-def environment_of(remote):
-    keys = {f"CHRONIK_REMOTE_{name.upper()}": getattr(remote, name) for name in ("url", "endpoint", "region", "access_key", "secret_key")}
-    return {**GROUPS, **OFTEN, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"} | {name: value for name, value in keys.items() if value}
-
-
-def replacing(directory, nodes, remote):
-    cluster = restoring(directory, nodes, remote.url, environment_of(remote))
-    for node in cluster.nodes.values():
-        node.flags.append("--take-over")
-    return cluster
 
 
 def read(cluster, topic, partition=0):

@@ -2,11 +2,6 @@
 
 import os
 import random
-import shutil
-import socket
-import subprocess
-import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -15,31 +10,9 @@ from uuid import uuid4
 import pytest
 
 from broker.config import RemoteConfig
-from broker.remote.bucket import BucketError, MissingObject, open_bucket, problems_of
+from broker.remote.bucket import MissingObject, open_bucket, problems_of
 from broker.remote.owner import KEPT, Owner, check_rights, read_owner, write_owner
-
-
-@pytest.fixture(scope="module")
-def minio(tmp_path_factory):
-    program = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio") or pytest.skip("minio is not installed")
-    home = tmp_path_factory.mktemp("minio")
-    (home / "data/test").mkdir(parents=True)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
-    config = RemoteConfig(url="s3://test", endpoint=f"http://{address}", region="us-east-1", access_key="testkey", secret_key="testsecret")
-    env = {"HOME": str(home), "PATH": os.environ["PATH"], "MINIO_ROOT_USER": config.access_key, "MINIO_ROOT_PASSWORD": config.secret_key}
-    env |= dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off") | {"AWS_EC2_METADATA_DISABLED": "true"}
-    command = [program, "server", home / "data", "--address", address, "--certs-dir", home / "certs", "--quiet"]
-    with pytest.MonkeyPatch.context() as patch, subprocess.Popen(command, env=env) as server:
-        try:
-            patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-            deadline = time.monotonic() + 40
-            while reason := failure(open_bucket(config).list):
-                assert server.poll() is None and time.monotonic() < deadline, reason
-                time.sleep(0.1)
-            yield config
-        finally:
-            server.kill()
+from tests.integration.minio import failure
 
 
 @pytest.fixture(params=["directory", "minio"])
@@ -47,14 +20,6 @@ def bucket(request, tmp_path):
     if request.param == "directory":
         return open_bucket(RemoteConfig(url=f"file://{tmp_path}/a bucket"))
     return open_bucket(replace(request.getfixturevalue("minio"), url=f"s3://test/{uuid4().hex}"))
-
-
-def failure(call, *arguments):
-    try:
-        call(*arguments)
-    except BucketError as error:
-        return str(error)
-    return ""
 
 
 def test_a_created_file_is_durable_before_it_is_listed(tmp_path, monkeypatch):

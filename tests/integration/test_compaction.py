@@ -13,20 +13,18 @@ import psutil
 import pytest
 from aiokafka import AIOKafkaConsumer
 from aiokafka import TopicPartition as AsyncPartition
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
 from kafka import KafkaConsumer
 from kafka import TopicPartition as PythonPartition
 from kafka.admin import KafkaAdminClient
 
 from broker.partition.cleaning.cleaner import HELPER_BYTES
+from tests.integration.compacted import CONFIG, ENVIRONMENT, TOPIC, read_all
 from tests.integration.support import disk_bytes
 from tests.processes import ProcessCluster, wait_until
 
-TOPIC = "prices"
 KEYS = 200
-ENVIRONMENT = {"CHRONIK_CLUSTER_STORAGE_WAL_SEGMENT_SIZE": str(256 << 10), "CHRONIK_KAFKA__LOG_CLEANER_BACKOFF_MS": "200"}
-CONFIG = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", "delete.retention.ms": "0"}
 Values = dict[bytes, bytes]
 
 
@@ -39,28 +37,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
 
 def with_confluent(cluster: ProcessCluster, topic: str = TOPIC) -> Values:
     return {key: value for key, value in read_all(cluster, topic).items() if value is not None}
-
-
-def read_all(cluster: ProcessCluster, topic: str = TOPIC) -> dict[bytes, bytes | None]:
-    """The newest value of each key. Deleted keys have the value None until their tombstones are gone."""
-    at_the_end = {"enable.partition.eof": True, "fetch.wait.max.ms": 10}  # the end is reported when a fetch finds nothing
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "reader", "enable.auto.commit": False, **at_the_end})
-    consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
-    found: dict[bytes, bytes | None] = {}
-    deadline = time.monotonic() + 60
-    try:
-        while True:
-            assert time.monotonic() < deadline, "the consumer never reached the end"
-            message = consumer.poll(1.0)
-            if message is None:
-                continue
-            error = message.error()
-            if error is None:
-                found[message.key()] = message.value()
-            elif error.code() == KafkaError._PARTITION_EOF:
-                return found
-    finally:
-        consumer.close()
 
 
 def with_kafka_python(cluster: ProcessCluster) -> Values:

@@ -9,8 +9,8 @@ from chronik._kafka.client.errors import RefusedError, check
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from tests.conformance.consumer_groups import SETTINGS, Application
-from tests.integration.test_moving import ctl
-from tests.integration.test_two_versions import older_version
+from tests.integration.commands import administer
+from tests.integration.older import older_version
 from tests.processes import ProcessCluster, wait_until
 from tests.unit.handlers.test_consumer_group_heartbeat import JOIN
 
@@ -31,7 +31,7 @@ def test_rolling_upgrade(tmp_path):
         app.settle(f"upgrade of node {node.node}", "classic")
 
     def coordinate_on(number):
-        done = ctl(cluster, "transfer-leadership", "--topic", "__consumer_offsets", "--partition", "0", "--to", str(number))
+        done = administer(cluster, "transfer-leadership", "--topic", "__consumer_offsets", "--partition", "0", "--to", str(number))
         assert done.returncode == 0, done.stderr
         cluster.wait_leader("__consumer_offsets", node=number)
 
@@ -56,6 +56,6 @@ def test_rolling_upgrade(tmp_path):
         app.settle("conversion")
         members = 'chronik_group_members{state="Stable",type="consumer"} 2.0'
         wait_until("the metrics", lambda: any(members in node.get("/metrics")[1] for node in cluster.nodes.values()))
-        described = ctl(cluster, "group", "describe", app.group, "--bootstrap-server", cluster.bootstrap)
+        described = administer(cluster, "group", "describe", app.group, "--bootstrap-server", cluster.bootstrap)
         assert "Type: consumer, assignor uniform, 1 member with the classic protocol" in described.stdout
         assert cluster.surprises() == []

@@ -5,10 +5,11 @@ import json
 import pytest
 
 import chronik
+from tests.integration.commands import administer
 from tests.integration.load import Load
+from tests.integration.nodes import FEW_COORDINATORS, get, in_sync
+from tests.integration.older import older_version
 from tests.integration.support import make_topic
-from tests.integration.test_moving import FEW_COORDINATORS, ctl, get, in_sync
-from tests.integration.test_two_versions import older_version
 from tests.processes import ProcessCluster, wait_until
 
 
@@ -37,7 +38,7 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
             load.wait_progress()
 
     def refusal():
-        done = ctl(cluster, "upgrade", "finalize", "--yes")
+        done = administer(cluster, "upgrade", "finalize", "--yes")
         assert done.returncode == 1, done
         return done.stderr
 
@@ -51,8 +52,8 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
             make_topic(cluster, "large", settings={"max.message.bytes": str(32 << 20)})
             wait_until("a client to raise the level as far as it can", lambda: get(first, "/admin/upgrade")["feature_level"] == 7)
             assert [node.post("/admin/snapshot")[0] for node in nodes] == [200] * 3
-            assert "kraft-ctl upgrade finalize" in ctl(cluster, "status").stdout
-            assert "--yes" in ctl(cluster, "upgrade", "finalize").stderr
+            assert "kraft-ctl upgrade finalize" in administer(cluster, "status").stdout
+            assert "--yes" in administer(cluster, "upgrade", "finalize").stderr
             assert first.post("/admin/upgrade/finalize", dry_run=True)[0] == 422
 
             stop(third)
@@ -66,11 +67,11 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
             roll(current, *nodes)
             wait_until("no obstacle", lambda: not get(first, "/admin/upgrade")["obstacles"])
             for _ in range(2):
-                done = ctl(cluster, "upgrade", "finalize", "--yes")
+                done = administer(cluster, "upgrade", "finalize", "--yes")
                 assert (done.returncode, "is finalized" in done.stdout) == (0, True), done
             load.wait_progress()
         assert load.problems() == [] and cluster.surprises() == []
-        assert "finalize" not in ctl(cluster, "status").stdout
+        assert "finalize" not in administer(cluster, "status").stdout
 
         stop(third)
         third.program = released

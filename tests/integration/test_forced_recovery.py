@@ -12,8 +12,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import chronik
 from benchmarks.ports import free_ports
+from tests.integration.nodes import exit_of, partition
 from tests.integration.support import consume, make_topic, produce, producer_of
-from tests.integration.test_membership import exit_of, partition
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 
 

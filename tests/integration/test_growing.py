@@ -6,6 +6,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from typer.testing import CliRunner
 
 from cli.ctl.app import app
+from tests.integration.commands import administer
 from tests.processes import ProcessCluster, wait_until
 
 SMALL = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "2"}
@@ -17,10 +18,10 @@ def test_groups_transactions_and_mended_topics_survive(tmp_path):
         first, *others = cluster.nodes.values()
         admin, kafka = f"--admin {first.host}:{first.admin}", f"-b {first.host}:{first.kafka}"
 
-        def ctl(line):
-            result = CliRunner().invoke(app, [*line.split(), "--timeout", "60"])
-            assert result.exit_code == 0, result.output
-            return result
+        def succeed(line):
+            done = administer(cluster, *line.split())
+            assert done.returncode == 0, done.stderr + done.stdout
+            return done
 
         def write(node):
             producer = Producer({"bootstrap.servers": f"{node.host}:{node.kafka}", "transactional.id": "till"})
@@ -35,21 +36,21 @@ def test_groups_transactions_and_mended_topics_survive(tmp_path):
 
         first.start(CHRONIK_SEED_NODES=json.dumps(json.loads(first.seeds)[:1]))
         first.wait_ready()
-        assert ctl(f"topic create orders --replicas 1 {kafka}").stderr == ""
+        assert succeed(f"topic create orders --replicas 1 {kafka}").stderr == ""
         write(first)
-        ctl(f"group reset billing --topic orders --to-offset 1 {kafka}")
+        succeed(f"group reset billing --topic orders --to-offset 1 {kafka}")
         for node in others:
             node.start()
         cluster.wait_ready()
         wait_until("three copies of the internal topics", copied)
 
-        assert "topic pair does not survive" in ctl(f"topic create pair --replicas 2 {kafka}").stderr
-        assert ctl(f"topic create safe --replicas 3 {kafka}").stderr == ""
+        assert "topic pair does not survive" in succeed(f"topic create pair --replicas 2 {kafka}").stderr
+        assert succeed(f"topic create safe --replicas 3 {kafka}").stderr == ""
         remedy = "reassign --replicas 3 orders pair"
-        assert f"kraft-ctl {remedy}\n" in ctl(f"status --wait healthy {admin}").stdout
+        assert f"kraft-ctl {remedy}\n" in succeed(f"status --wait healthy {admin}").stdout
         assert f"kraft-ctl {remedy}\n" in CliRunner().invoke(app, f"doctor {admin}").stdout
-        ctl(f"{remedy} {admin}")
-        assert json.loads(ctl(f"status --wait healthy --format json {admin}").stdout)["topics_at_risk"] == []
+        succeed(f"{remedy} {admin}")
+        assert json.loads(succeed(f"status --wait healthy --format json {admin}").stdout)["topics_at_risk"] == []
 
         first.kill()
         write(others[0])

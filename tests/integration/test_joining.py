@@ -14,8 +14,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.ports import free_ports
 from broker.metadata.operations.operations import UnregisterBroker
+from tests.integration.nodes import exit_of, leader_of_metadata, partition, submit
 from tests.integration.support import consume, make_topic, produce, producer_of
-from tests.integration.test_membership import exit_of, leader_of_metadata, partition, submit
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 
 

@@ -8,9 +8,8 @@ from pathlib import Path
 from threading import Event, Thread
 
 import pytest
-from typer.testing import CliRunner
 
-from cli.ctl.app import app
+from tests.integration.commands import ctl
 from tests.integration.pages import CHANGES, Runner
 from tests.integration.support import producer_of
 from tests.processes import ROOT, ProcessCluster, wait_until
@@ -72,21 +71,17 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
 
             Thread(target=run, daemon=True).start()
 
-        def ctl(*lines: str) -> None:
-            addresses = {"CHRONIKCTL_BOOTSTRAP_SERVERS": cluster.bootstrap, "CHRONIKCTL_ADMIN": f"127.0.0.1:{cluster.nodes[1].admin}"}
-            for line in lines:
-                done = CliRunner().invoke(app, line.split(), env=addresses, input="a long password\n")
-                assert done.exit_code == 0, done.output
+        def enforce_acls(_: int) -> None:
+            ctl(cluster, "user create admin", "a long password\n")
+            ctl(cluster, "config set broker all super.users=User:admin;User:ANONYMOUS authorizer.class.name=StandardAuthorizer")
 
         scenes = {
             "stop": stop,
             "produce ada": produce,
             "produce nothing": lambda _: producing.clear(),
-            "a group has offsets": lambda _: ctl("group reset billing --topic orders --to-earliest"),
-            "enforce ACLs": lambda _: ctl(
-                "user create admin", "config set broker all super.users=User:admin;User:ANONYMOUS authorizer.class.name=StandardAuthorizer"
-            ),
-            "allow everything": lambda _: ctl("config unset broker all authorizer.class.name super.users"),
+            "a group has offsets": lambda _: ctl(cluster, "group reset billing --topic orders --to-earliest"),
+            "enforce ACLs": enforce_acls,
+            "allow everything": lambda _: ctl(cluster, "config unset broker all authorizer.class.name super.users"),
         }
         rewrite = request.config.getoption("--rewrite-golden", default=False)
         reader = runner(cluster, tmp_path, scenes, rewrite, installed=False)

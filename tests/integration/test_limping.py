@@ -6,7 +6,8 @@ import time
 import pytest
 
 from tests.integration.load import Load
-from tests.integration.test_two_versions import FEW_COORDINATORS, older_version
+from tests.integration.nodes import FEW_COORDINATORS
+from tests.integration.older import older_version
 from tests.processes import ProcessCluster, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]

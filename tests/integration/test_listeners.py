@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import aiokafka
 import kafka
 import pytest
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import Consumer, KafkaError
 
 from broker.security.jaas import PLAIN_MODULE
 from chronik._kafka.client.connection import Connection
@@ -18,9 +18,9 @@ from chronik._kafka.client.login import Access, Login
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
-from tests.integration.test_security import kraft_ctl
+from tests.integration.commands import kraft_ctl
+from tests.integration.secured import context, write
 from tests.processes import ProcessCluster, free_ports
-from wal.system import tls_context
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 LOGINS = {"SASL_PLAINTEXT": Login("bob", "stored-hush", "SCRAM-SHA-512"), "SASL_SSL": Login("cat", "jaas-hush", "PLAIN")}
@@ -70,13 +70,6 @@ def site(tmp_path_factory):
         assert "hush" not in cluster.log_tails(10_000)
 
 
-def context(site, name=""):
-    found = tls_context(ca_file=str(site.folder / "ca.pem"))
-    if name:
-        found.load_cert_chain(site.folder / f"{name}.pem", site.folder / f"{name}.key")
-    return found
-
-
 def for_librdkafka(site, protocol, name="Ann"):
     found = {"bootstrap.servers": f"127.0.0.1:{site.ports[protocol]}", "security.protocol": protocol, "ssl.ca.location": f"{site.folder}/ca.pem"}
     if protocol == "SSL":
@@ -84,13 +77,6 @@ def for_librdkafka(site, protocol, name="Ann"):
     if login := LOGINS.get(protocol):
         found |= {"sasl.mechanism": login.mechanism, "sasl.username": login.user, "sasl.password": login.password}
     return {**found, "broker.address.family": "v4"}
-
-
-def write(config, topic):
-    errors, producer = [], Producer(config)
-    producer.produce(topic, b"confluent", on_delivery=lambda error, _: errors.append(error and error.code()))
-    producer.flush(60)
-    return errors
 
 
 def brokers(site, listener, login=None, tls=None):

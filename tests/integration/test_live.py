@@ -14,10 +14,11 @@ from typing import Any
 import psutil
 import pytest
 from websockets.exceptions import InvalidStatus
-from websockets.sync.client import ClientConnection, connect
+from websockets.sync.client import connect
 
+from tests.integration.feeds import ask, feed, receive, records
 from tests.integration.support import make_topic, produce, producer_of
-from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
+from tests.processes import ROOT, ProcessCluster, wait_until
 
 PAGE = (ROOT / "docs" / "guides" / "live-feed.md").read_text()
 MEBIBYTE = 1 << 20
@@ -28,33 +29,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
     with ProcessCluster(tmp_path_factory.mktemp("live")) as running:
         yield running
         assert running.surprises() == []
-
-
-def local_token(node: NodeProcess) -> str:
-    return (node.directory / "data" / "admin.header").read_text().split()[-1]
-
-
-def feed(node: NodeProcess, **options: Any) -> ClientConnection:
-    if json.loads(node.get("/admin/node/load")[1])["secured"]:
-        options["additional_headers"] = {"Authorization": f"Bearer {local_token(node)}"}
-    return connect(f"ws://127.0.0.1:{node.admin}/live", max_size=None, **options)
-
-
-def ask(client: ClientConnection, **request: Any) -> dict[str, Any]:
-    client.send(json.dumps(request))
-    return receive(client)
-
-
-def receive(client: ClientConnection) -> dict[str, Any]:
-    message: dict[str, Any] = json.loads(client.recv(timeout=30))
-    return message
-
-
-def records(client: ClientConnection, count: int) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = []
-    while len(found) < count:
-        found += receive(client)["records"]
-    return found
 
 
 def example(language: str) -> str:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Error, Page, expect, sync_playwright
 
+from tests.integration.commands import PASSWORD, kraft_ctl
+from tests.integration.feeds import local_token
 from tests.integration.support import make_topic, produce, producer_of
-from tests.integration.test_live import local_token
-from tests.integration.test_security import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)

@@ -12,7 +12,7 @@ from aiokafka.abc import AbstractTokenProvider as AsyncProvider
 from confluent_kafka import KafkaError, Producer
 from kafka.net.sasl.oauth import AbstractTokenProvider
 
-from tests.integration.test_listeners import context, write
+from tests.integration.secured import context, write
 from tests.issuer import FLAWS
 from tests.login_site import BAD_CERTIFICATES, PASSWORDS, PROTOCOLS, login_site
 from tests.processes import wait_until

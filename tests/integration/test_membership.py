@@ -3,50 +3,20 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-import grpc
-import msgspec
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.metadata.operations.controller import METHOD_SUBMIT, SubmitRequest, SubmitResponse
-from broker.metadata.operations.operations import Operation, UnregisterBroker
-from raft.transport import chronik_cluster_pb2 as cluster_pb
-from raft.transport.options import CALL_METHOD
+from broker.metadata.operations.operations import UnregisterBroker
+from tests.integration.nodes import exit_of, leader_of_metadata, partition, submit
 from tests.integration.support import lead_again
-from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.processes import ProcessCluster, wait_until
 
 VALUE = b"v" * 1000
-
-
-def submit(node: NodeProcess, operation: Operation) -> SubmitResponse:
-    """Send an operation on `__meta` to the controller, like another broker."""
-    cluster_id = bytes.fromhex(json.loads(node.get("/admin/cluster")[1])["cluster_id"])
-    payload = msgspec.msgpack.encode(SubmitRequest(os.urandom(16), "User:ANONYMOUS", operation))
-    request = cluster_pb.CallRequest(method=METHOD_SUBMIT, sender=60_000, cluster_id=cluster_id, incarnation=1, payload=payload)
-    with grpc.insecure_channel(f"127.0.0.1:{node.raft}") as channel:
-        call = channel.unary_unary(
-            CALL_METHOD, request_serializer=lambda m: m.SerializeToString(), response_deserializer=cluster_pb.CallResponse.FromString
-        )
-        answer = call(request, timeout=10)
-    assert not answer.error_code, answer.error
-    return msgspec.msgpack.decode(answer.payload, type=SubmitResponse)
-
-
-def leader_of_metadata(node: NodeProcess) -> int:
-    return int(json.loads(node.get("/admin/cluster/leader")[1])["node_id"])
-
-
-def partition(node: NodeProcess, topic: str) -> dict[str, Any]:
-    found: dict[str, Any] = next(p for p in json.loads(node.get("/admin/cluster/partitions")[1]) if p["topic"] == topic)
-    return found
 
 
 def produce(bootstrap: str, topic: str, first: int, count: int) -> None:
@@ -71,14 +41,6 @@ def consume_all(bootstrap: str, topic: str, count: int, seconds: float = 60.0) -
     finally:
         consumer.close()
     return keys
-
-
-def exit_of(node: NodeProcess, condition: Callable[[], object] = lambda: True) -> str:
-    """Wait until a node that must refuse to start has ended, and return its log."""
-    wait_until(f"node {node.node} to give up", lambda: not node.running, 60)
-    assert node.process is not None
-    assert node.process.returncode != 0
-    return node.log.read_text()
 
 
 @pytest.mark.timeout(300)

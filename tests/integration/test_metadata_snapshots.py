@@ -7,9 +7,10 @@ import re
 from pathlib import Path
 
 import pytest
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import NewTopic
 
 from benchmarks.ports import free_ports
+from tests.integration.nodes import admin_of, change_metadata
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 SMALL = {
@@ -17,18 +18,6 @@ SMALL = {
     "CHRONIK_CLUSTER_RAFT_LOG_COMPACTION_THRESHOLD": "5",
     "CHRONIK_CLUSTER_RAFT_MAX_SNAPSHOT_CHUNK_SIZE": "4096",
 }
-
-
-def admin_of(cluster: ProcessCluster) -> AdminClient:
-    return AdminClient({"bootstrap.servers": ",".join(f"127.0.0.1:{node.kafka}" for node in cluster.nodes.values() if node.running)})
-
-
-def change_metadata(admin: AdminClient, rounds: int, prefix: str) -> None:
-    """Create and delete topics one by one, so that each operation is a separate entry."""
-    for number in range(rounds):
-        name = f"{prefix}-{number}"
-        admin.create_topics([NewTopic(name, 1, 3)])[name].result(30)
-        admin.delete_topics([name])[name].result(30)
 
 
 def snapshots(node: NodeProcess) -> list[int]:

@@ -4,28 +4,18 @@ import gzip
 import json
 
 import pytest
-from typer.testing import CliRunner
 
 from chronik._kafka.client import quotas
 from chronik._kafka.client.client import Client, parse_servers
 from chronik._kafka.security.quotas import entity_of
-from cli.ctl.app import app
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.conformance.mirror import chronik
 from tests.conformance.moving_page import run_page
+from tests.integration.commands import SECRET, ctl
 from tests.issuer import LocalIssuer
 from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
-PASSWORD = "a very secret word"
-
-
-def ctl(cluster, line, stdin=None, code=0, **variables):
-    addresses = {"BOOTSTRAP_SERVERS": cluster.bootstrap, "ADMIN": f"127.0.0.1:{cluster.nodes[1].admin}"}
-    environment = {f"CHRONIKCTL_{name}": str(value) for name, value in (addresses | variables).items()}
-    done = CliRunner().invoke(app, line, input=stdin, env=environment, catch_exceptions=False)
-    assert done.exit_code == code and PASSWORD not in done.output, done.output
-    return done.output
 
 
 def test_the_page_about_moving(tmp_path, request):
@@ -42,16 +32,16 @@ def test_the_page_about_moving(tmp_path, request):
 def test_users_quotas_schemas_and_a_cancelled_revert(tmp_path):
     with chronik(tmp_path / "old", 1) as source, chronik(tmp_path / "new", 1) as target:
         for line in ("topic create orders", "topic create _schemas", "user create ann"):
-            ctl(source, line, PASSWORD)
+            ctl(source, line, SECRET)
         quota = entity_of([("user", "ann")]), {"producer_byte_rate": 1e6}
         with Client(parse_servers(source.bootstrap), 60) as client:
             quotas.change(client, *quota)
         notes = ctl(target, f"mirror create old --from {source.bootstrap}")
         assert "only with --quotas" in notes and "user import: ann" in notes
         users = tmp_path / "users"
-        users.write_text(f"ann={PASSWORD}\n{PASSWORD}\n")
+        users.write_text(f"ann={SECRET}\n{SECRET}\n")
         assert "line 2" in ctl(target, f"user import {users}", code=2)
-        users.write_text(f"# the shop\r\nann={PASSWORD}=\r\n")
+        users.write_text(f"# the shop\r\nann={SECRET}=\r\n")
         assert "created user ann" in ctl(target, f"user import {users}") and "exists" in ctl(target, f"user import {users}")
         ctl(target, "mirror alter old --quotas")
         assert "with the last topics" in ctl(target, "mirror promote old --topics _schemas --yes", code=1)
@@ -62,7 +52,7 @@ def test_users_quotas_schemas_and_a_cancelled_revert(tmp_path):
         assert "copies nothing more" in ctl(target, "mirror alter old --topics more", code=1)
         assert "with the first topics" in ctl(target, "mirror revert old --topics orders --yes", code=1)
 
-        ctl(target, "produce orders", "x" * 2000, USER="ann", PASSWORD=f"{PASSWORD}=")
+        ctl(target, "produce orders", "x" * 2000, USER="ann", PASSWORD=f"{SECRET}=")
         ctl(source, "config set topic orders max.message.bytes=1000")
         assert "MESSAGE_TOO_LARGE" in ctl(target, "mirror revert old --yes --quiet-for 1ms --timeout 3", code=1)
         assert "has closed the topic" in ctl(target, "produce orders", "more", code=1)
@@ -91,9 +81,9 @@ def test_a_source_with_tls_logins_and_acls(tmp_path, issuer):
         "CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
         **{f"CHRONIK_KAFKA__{name.upper().replace('.', '_')}": value for name, value in issuer.settings.items()},
     }
-    login = {"USER": "ann", "PASSWORD": PASSWORD, "TLS_CA": authority, "TLS_CERT": tmp_path / "both.pem"}
+    login = {"USER": "ann", "PASSWORD": SECRET, "TLS_CA": authority, "TLS_CERT": tmp_path / "both.pem"}
 
-    def config(mechanism="SCRAM-SHA-512", password=PASSWORD, trusted=authority, client="ann"):
+    def config(mechanism="SCRAM-SHA-512", password=SECRET, trusted=authority, client="ann"):
         (tmp_path / "client.properties").write_text(
             f"security.protocol=SASL_SSL\nsasl.mechanism={mechanism}\nssl.truststore.location={trusted}\n"
             f'sasl.jaas.config=a.LoginModule required username="ann" password="{password}" clientId="{client}" clientSecret="{password}";\n'
@@ -106,7 +96,7 @@ def test_a_source_with_tls_logins_and_acls(tmp_path, issuer):
         return [one["end_offset"] for one in json.loads(target.nodes[1].get("/admin/mirrors/status?name=old")[1])["partitions"]]
 
     with ProcessCluster(tmp_path / "old", 1, environment) as source, chronik(tmp_path / "new", 1) as target:
-        ctl(source, "user create ann", PASSWORD)
+        ctl(source, "user create ann", SECRET)
         ctl(source, "config set broker all super.users=User:ann authorizer.class.name=StandardAuthorizer", **login)
         ctl(source, "acl add bob --topic orders --operation read", **login)
         ctl(source, "topic create orders", **login)
@@ -130,4 +120,4 @@ def test_a_source_with_tls_logins_and_acls(tmp_path, issuer):
         ctl(target, "mirror alter old --no-acls")
         ctl(target, f"collect-diagnostics --output {tmp_path / 'all.tar.gz'}")
         shown = gzip.decompress((tmp_path / "all.tar.gz").read_bytes()).decode("latin-1") + ctl(target, "dump-state") + node.log.read_text()
-        assert PASSWORD not in shown and "PRIVATE KEY" not in shown and target.surprises() == []
+        assert SECRET not in shown and "PRIVATE KEY" not in shown and target.surprises() == []

@@ -3,42 +3,17 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from benchmarks.ports import free_ports
+from tests.integration.commands import administer
 from tests.integration.load import Load
+from tests.integration.nodes import FEW_COORDINATORS, get, in_sync, replicas
 from tests.integration.support import make_topic, produce, producer_of
-from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
-
-FEW_COORDINATORS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "3"}
-
-
-def ctl(cluster: ProcessCluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run kraft-ctl with the addresses of all nodes."""
-    addresses = ",".join(f"127.0.0.1:{node.admin}" for node in cluster.nodes.values())
-    where = ("--bootstrap-server", cluster.bootstrap) if arguments[0] == "config" else ("--admin", addresses)
-    command = [sys.executable, "-P", str(ROOT / "chronik" / "ctl.py"), *arguments, *where, "--timeout", "120"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=280, check=False, stdin=subprocess.DEVNULL)
-
-
-def get(node: NodeProcess, path: str) -> Any:
-    return json.loads(node.get(path)[1])
-
-
-def replicas(node: NodeProcess) -> dict[tuple[str, int], list[int]]:
-    return {(row["topic"], row["partition"]): row["replicas"] for row in get(node, "/admin/cluster/partitions") if row["topic"] != "__meta"}
-
-
-def in_sync(cluster: ProcessCluster) -> bool:
-    """Whether every node agrees that everything is in sync."""
-    views = [get(node, "/admin/cluster/partitions") for node in cluster.nodes.values()]
-    return all(row["leader"] > 0 and sorted(row["isr"]) == sorted(row["replicas"]) for view in views for row in view)
+from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 
 @pytest.mark.long
@@ -46,7 +21,7 @@ def in_sync(cluster: ProcessCluster) -> bool:
 def test_clients_do_not_notice_a_rolling_restart(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, environment=FEW_COORDINATORS) as cluster:
         with Load(cluster) as load:
-            done = ctl(cluster, "rolling-restart")
+            done = administer(cluster, "rolling-restart")
             assert (done.returncode, done.stdout) == (0, "restart nodes 1, 2, 3: done, 3 of 3 nodes\n"), done.stderr + cluster.log_tails()
         assert load.problems() == [] and cluster.surprises() == []
         assert [node.log.read_text().count("Stopped; starting again") for node in cluster.nodes.values()] == [1, 1, 1]
@@ -55,7 +30,7 @@ def test_clients_do_not_notice_a_rolling_restart(tmp_path: Path) -> None:
 
         cluster.nodes[3].kill()
         wait_until("its absence to be known", lambda: "node 3 (" in cluster.nodes[1].get("/health")[1])
-        refused = ctl(cluster, "rolling-restart")
+        refused = administer(cluster, "rolling-restart")
         assert refused.returncode == 1 and "node 3 does not respond" in refused.stderr
 
 
@@ -80,22 +55,22 @@ def test_a_node_leaves_and_another_one_gets_its_share_under_load(tmp_path: Path)
         for number, size in sizes.items():
             produce(producer, "filled", [bytes(100_000)] * (size // 100), number)
         with Load(cluster, size=10) as load:
-            plan.write_text(ctl(cluster, "decommission", "2", "--dry-run", "--format", "json").stdout)
+            plan.write_text(administer(cluster, "decommission", "2", "--dry-run", "--format", "json").stdout)
             make_topic(cluster, "late", 4)
-            late = ctl(cluster, "decommission", "2", "--execute", str(plan), "--yes")
+            late = administer(cluster, "decommission", "2", "--execute", str(plan), "--yes")
             assert late.returncode == 1 and "The cluster has changed since the plan was made" in late.stderr
-            plan.write_text(ctl(cluster, "decommission", "2", "--dry-run", "--format", "json").stdout)
+            plan.write_text(administer(cluster, "decommission", "2", "--dry-run", "--format", "json").stdout)
             planned = {(move["topic"], move["partition"]): move["replicas"] for move in json.loads(plan.read_text())}
-            done = ctl(cluster, "decommission", "2", "--execute", str(plan), "--yes")
+            done = administer(cluster, "decommission", "2", "--execute", str(plan), "--yes")
             assert done.returncode == 0, done.stderr + done.stdout + cluster.log_tails()
             assert leaving.process is not None and leaving.process.wait(30) == 4  # its data directory is not used again
             now = replicas(one)
             assert planned == {place: now[place] for place in planned} and not any(2 in nodes for nodes in now.values())
 
             join(cluster, 5)
-            assert ctl(cluster, "config", "set", "broker", "all", "chronik.rebalance.after.ms=5000").returncode == 0
+            assert administer(cluster, "config", "set", "broker", "all", "chronik.rebalance.after.ms=5000").returncode == 0
             wait_until("the cluster to rebalance by itself", lambda: get(one, "/admin/tasks/2")["what"] == "rebalance", 120)
-            done = ctl(cluster, "task", "wait", "2")
+            done = administer(cluster, "task", "wait", "2")
             assert done.returncode == 0, done.stderr + done.stdout + cluster.log_tails()
         assert load.problems() == [] and cluster.surprises() == []
         now = replicas(one)
@@ -113,7 +88,7 @@ def test_a_node_leaves_and_another_one_gets_its_share_under_load(tmp_path: Path)
 
 def start_moves(cluster: ProcessCluster, nodes: str) -> str:
     """Move the topic of the load to these nodes, one partition at a time. Returns the task when the first one has moved."""
-    started = ctl(cluster, "reassign", f"sent={nodes}", "--at-a-time", "1", "--no-wait", "--format", "json")
+    started = administer(cluster, "reassign", f"sent={nodes}", "--at-a-time", "1", "--no-wait", "--format", "json")
     task: str = json.loads(started.stdout)["id"]
     wait_until("the first move", lambda: get(cluster.nodes[1], f"/admin/tasks/{task}")["done"] > 0)
     return task
@@ -130,14 +105,14 @@ def test_moves_survive_killed_nodes_and_can_be_cancelled_under_load(tmp_path: Pa
     with ProcessCluster(tmp_path, 4, FEW_COORDINATORS) as cluster:
         one, receiver = cluster.nodes[1], cluster.nodes[3]
         with Load(cluster) as load:
-            assert ctl(cluster, "reassign", "sent=1,2,3").returncode == 0
+            assert administer(cluster, "reassign", "sent=1,2,3").returncode == 0
 
             # The node that carries out the task is killed: another one goes on.
             task = start_moves(cluster, "1,2,4")
             controller = cluster.nodes[get(one, "/admin/cluster/leader")["node_id"]]
             controller.kill()
             controller.start()
-            done = ctl(cluster, "task", "wait", task)
+            done = administer(cluster, "task", "wait", task)
             assert done.returncode == 0, done.stderr + done.stdout + cluster.log_tails()
             assert nodes_of(one, "sent") == [{1, 2, 4}] * 6
             cluster.wait_ready()
@@ -147,7 +122,7 @@ def test_moves_survive_killed_nodes_and_can_be_cancelled_under_load(tmp_path: Pa
             receiver.kill()
             wait_until("the reason", lambda: "node 3 does not respond" in get(one, f"/admin/tasks/{task}")["message"])
             load.wait_progress()
-            cancelled = ctl(cluster, "task", "cancel", task)
+            cancelled = administer(cluster, "task", "cancel", task)
             assert cancelled.returncode == 0 and "cancelled" in cancelled.stdout, cancelled.stderr + cluster.log_tails()
             assert {1, 2, 4} in nodes_of(one, "sent") and {1, 2, 3} in nodes_of(one, "sent")
             load.wait_progress()

@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.certificates import make_authority, make_certificate, make_pkcs12
-from tests.integration.test_live import ask, feed
+from tests.integration.feeds import ask, feed
 from tests.processes import ProcessCluster, free_ports, wait_until
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.nodes import exit_of
 from tests.integration.support import make_topic, produce, producer_of
-from tests.integration.test_membership import exit_of
 from tests.processes import ProcessCluster, wait_until
 
 

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from benchmarks.ports import free_ports
+from tests.integration.commands import kraft_ctl
+from tests.integration.nodes import admin_of, change_metadata
 from tests.integration.pages import Runner
 from tests.integration.support import make_topic, produce, producer_of
-from tests.integration.test_metadata_snapshots import admin_of, change_metadata
-from tests.integration.test_security import kraft_ctl
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
 from tests.unit.test_deploy import named_metrics
 

@@ -12,7 +12,7 @@ import pytest
 
 from chronik._kafka.client import topics
 from chronik._kafka.client.client import Client
-from tests.integration.test_lifecycle import Dev, alive
+from tests.integration.dev import Dev, alive
 from tests.processes import ROOT, wait_until
 
 EXAMPLE = """

@@ -8,8 +8,8 @@ import pytest
 from broker.backup.archive import Archive
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
+from tests.integration.buckets import wait_saved
 from tests.integration.support import make_topic
-from tests.integration.test_restore import wait_saved
 from tests.processes import ProcessCluster, wait_until
 
 

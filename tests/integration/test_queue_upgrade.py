@@ -12,9 +12,10 @@ import chronik
 from chronik._kafka.client import share_groups, topics
 from chronik._kafka.client.client import Client, parse_servers
 from cli.ctl.app import app
+from tests.integration.commands import administer
+from tests.integration.nodes import FEW_COORDINATORS, in_sync
+from tests.integration.older import older_version
 from tests.integration.support import make_topic, producer_of
-from tests.integration.test_moving import FEW_COORDINATORS, ctl, in_sync
-from tests.integration.test_two_versions import older_version
 from tests.processes import ProcessCluster, wait_until
 
 WORKER = {"group.id": "g", "share.acknowledgement.mode": "explicit", "fetch.wait.max.ms": 50, "log_level": 0}
@@ -83,7 +84,7 @@ def test_a_queue_continues_through_a_rolling_upgrade(tmp_path):
         assert "finalize" in run(hold).output
         roll(released, returned := leader())
         roll(current, returned)
-        wait_until("the upgrade to be finalized", lambda: ctl(cluster, "upgrade", "finalize", "--yes").returncode == 0)
+        wait_until("the upgrade to be finalized", lambda: administer(cluster, "upgrade", "finalize", "--yes").returncode == 0)
         assert run(hold).exit_code == 0
         lap()
         roll(current, leader())

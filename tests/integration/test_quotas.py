@@ -7,10 +7,9 @@ import pytest
 from aiokafka import AIOKafkaConsumer
 from confluent_kafka import Producer
 from kafka import KafkaConsumer
-from typer.testing import CliRunner
 
 from chronik.testing import Cluster
-from cli.ctl.app import app
+from tests.integration.commands import ctl
 
 RATE, RECORD, RECORDS = 102_400, b"x" * 10_240, 35
 SECONDS_MIN = 1.4
@@ -21,12 +20,6 @@ SECONDS_MIN = 1.4
 def cluster():
     with Cluster(settings={"quota.window.num": "2"}) as cluster:
         yield cluster
-
-
-def ctl(cluster, line, code=0):
-    found = CliRunner().invoke(app, [*line.split(), "--bootstrap-server", cluster.bootstrap_servers, "--format", "json"])
-    assert found.exit_code == code, found.output
-    return found.output
 
 
 async def test_clients_are_slowed_down_and_get_every_record(cluster):
@@ -50,9 +43,11 @@ async def test_clients_are_slowed_down_and_get_every_record(cluster):
         assert [(await other.getone()).offset for _ in range(RECORDS)] == list(range(RECORDS))
         assert time.monotonic() - start > SECONDS_MIN
 
-    assert len(ctl(cluster, "consume t").splitlines()) == RECORDS
+    assert len(ctl(cluster, "consume t --format json").splitlines()) == RECORDS
     ctl(cluster, "quota unset producer_byte_rate --for-client *")
-    assert json.loads(ctl(cluster, "quota list")) == [{"user": None, "client_id": "*", "ip": None, "quota": "consumer_byte_rate", "value": RATE}]
+    assert json.loads(ctl(cluster, "quota list --format json")) == [
+        {"user": None, "client_id": "*", "ip": None, "quota": "consumer_byte_rate", "value": RATE}
+    ]
 
 
 def test_kraft_ctl_deletes_the_remaining_topics_after_a_refusal(cluster):
@@ -61,7 +56,7 @@ def test_kraft_ctl_deletes_the_remaining_topics_after_a_refusal(cluster):
     ctl(cluster, "quota set controller_mutation_rate=2 --for-user ANONYMOUS")
     ctl(cluster, "topic delete a b --yes")
     ctl(cluster, "quota unset controller_mutation_rate --for-user ANONYMOUS")
-    assert not {"a", "b"} & {topic["topic"] for topic in json.loads(ctl(cluster, "topic list"))}
+    assert not {"a", "b"} & {topic["topic"] for topic in json.loads(ctl(cluster, "topic list --format json"))}
 
 
 @pytest.mark.parametrize(
@@ -73,4 +68,4 @@ def test_kraft_ctl_deletes_the_remaining_topics_after_a_refusal(cluster):
     ],
 )
 def test_wrong_commands_are_explained(cluster, line, text):
-    assert text in ctl(cluster, f"quota set {line}", 2)
+    assert text in ctl(cluster, f"quota set {line}", code=2)

@@ -6,10 +6,10 @@ import pytest
 
 import chronik
 from broker.replicas.ranges import ENTRIES_MIN
+from tests.integration.commands import administer
+from tests.integration.compacted import CONFIG, ENVIRONMENT, TOPIC, read_all
+from tests.integration.older import older_version
 from tests.integration.support import make_topic, producer_of
-from tests.integration.test_compaction import CONFIG, ENVIRONMENT, TOPIC, read_all
-from tests.integration.test_moving import ctl
-from tests.integration.test_two_versions import older_version
 from tests.processes import ProcessCluster, wait_until
 
 
@@ -23,7 +23,7 @@ def test_a_compacted_log_moves_between_versions_and_then_gets_ranges(tmp_path):
     values = {}
 
     def move(node):
-        done = ctl(cluster, "reassign", f"{TOPIC}={node.node}")
+        done = administer(cluster, "reassign", f"{TOPIC}={node.node}")
         assert done.returncode == 0, done.stderr
         cluster.wait_leader(TOPIC, node=node.node, seconds=120)
         assert read_all(cluster) == values

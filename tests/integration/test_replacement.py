@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from tests.integration.commands import administer
+from tests.integration.nodes import get, replicas
 from tests.integration.support import consume, make_topic, produce, producer_of
-from tests.integration.test_moving import ctl, get, replicas
 from tests.processes import ProcessCluster, wait_until
 
 RECORDS, SIZE = 64, 64 << 10
@@ -41,7 +42,7 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
         wait_until(
             "a node that copies", lambda: "chronik_replica_throttled{" in "".join(cluster.nodes[node].get("/metrics")[1] for node in (1, 2, 3))
         )
-        changed = ctl(cluster, "task", "limit", "1", "--throttle", "0", "--at-a-time", "3")
+        changed = administer(cluster, "task", "limit", "1", "--throttle", "0", "--at-a-time", "3")
         assert changed.stdout == "replace node 4: 3 partitions at a time, no limit of bytes per second\n", changed.stderr
         wait_until("the end of the task", lambda: task()["state"] != "running", 120)
         assert (task()["state"], task()["done"]) == ("done", len(held)), task()
@@ -50,7 +51,7 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
         gone.start()
         gone.wait_ready()
         wait_until("its old replicas to be deleted", lambda: not list(gone.directory.glob("data/wal/orders/*.log")), 60)
-        done = ctl(cluster, "rebalance", "--throttle", "100000000")
+        done = administer(cluster, "rebalance", "--throttle", "100000000")
         assert done.returncode == 0, done.stderr + done.stdout
         assert any(4 in nodes for nodes in replicas(one).values())
         for partition in range(4):

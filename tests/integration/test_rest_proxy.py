@@ -13,7 +13,8 @@ from chronik._kafka.client.client import Client, parse_servers
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik.testing import Cluster
 from cli.certificates import folder
-from tests.integration.test_schema_registry import ctl
+from tests.integration.commands import transcript
+from tests.integration.rest import produce, typed
 from tests.processes import ProcessCluster
 from tests.unit.registry.harness import record, text
 from wal.system import tls_context
@@ -29,14 +30,6 @@ def node():
 def http(node):
     with httpx.Client(base_url=node.rest_proxy_urls[0], timeout=90, trust_env=False) as made:
         yield made
-
-
-def typed(form):
-    return {"Content-Type": f"application/vnd.kafka.{form}.v2+json"}
-
-
-def produce(http, topic, form, *values, **more):
-    return http.post(f"/topics/{topic}", headers=typed(form), json={"records": [{"value": one} for one in values], **more}).json()
 
 
 def subscribe(http, topic, form):
@@ -151,12 +144,12 @@ def test_logins_acls_and_tls_apply(tmp_path):
     url = f"https://127.0.0.1:{port}"
     with cluster, httpx.Client(base_url=url, verify=tls_context(ca_file=files / "ca.pem"), timeout=60, trust_env=False) as http:
         for user in ("admin", "ann"):
-            assert ctl(f"user create {user}", "secret", admin=f"127.0.0.1:{cluster.nodes[1].admin}").startswith("created")
+            assert transcript(f"user create {user}", "secret", admin=f"127.0.0.1:{cluster.nodes[1].admin}").startswith("created")
         for line in (
             "config set broker all super.users=User:admin authorizer.class.name=StandardAuthorizer",
             "acl add ann --operation write --topic orders",
         ):
-            assert not ctl(line, bootstrap_servers=cluster.bootstrap, user="admin", password="secret").startswith("exit")
+            assert not transcript(line, bootstrap_servers=cluster.bootstrap, user="admin", password="secret").startswith("exit")
         assert http.get("/topics").status_code == http.get("/topics", auth=("ann", "wrong")).status_code == 401
         http.auth = "admin", "secret"
         assert produce(http, "orders", "json", 1)["offsets"][0]["offset"] == 0

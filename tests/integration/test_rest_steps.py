@@ -12,8 +12,8 @@ from chronik._kafka.protocol._generated.produce import ProduceResponse
 from chronik._kafka.records.reader import Record
 from gateway.node import ITSELF
 from gateway.rest.writing import Writer
-from tests.integration.test_rest_proxy import produce, typed
-from tests.integration.test_schema_registry import ctl
+from tests.integration.commands import transcript
+from tests.integration.rest import produce, typed
 
 INSTANCE = "/consumers/g/instances/one"
 PLACES = [{"topic": "t", "partition": number} for number in range(2)]
@@ -83,7 +83,7 @@ def test_a_deletion_reports_a_failed_commit(kafka, http):
 
 
 def test_the_quota_of_the_user_applies(kafka, http):
-    assert not ctl("quota set producer_byte_rate=10000 --for-user ANONYMOUS", bootstrap_servers=kafka.bootstrap_servers).startswith("exit")
+    assert not transcript("quota set producer_byte_rate=10000 --for-user ANONYMOUS", bootstrap_servers=kafka.bootstrap_servers).startswith("exit")
     for value in ("x" * 110_000, "y"):
         assert produce(http, "t", "json", value)["offsets"][0]["error"] is None
     kafka.wait_for(lambda: "throttled by the quota producer_byte_rate" in kafka.log())

@@ -4,11 +4,10 @@ import json
 import re
 import shutil
 import subprocess
-import time
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, ShareConsumer, TopicPartition
+from confluent_kafka import ShareConsumer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
 import chronik
@@ -17,37 +16,12 @@ from broker.backup.archive import Archive
 from broker.backup.restoring import saved_image
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
-from tests.integration import test_mirror
+from tests.integration.buckets import GROUPS, TIERED, VALUES, group_of, restoring, wait_saved, wait_tier
+from tests.integration.commands import ctl
 from tests.integration.support import consume, make_topic, produce, producer_of
-from tests.integration.test_bucket import minio  # noqa: F401
-from tests.integration.test_tiering import TIERED, VALUES, wait_tier
 from tests.processes import ProcessCluster, wait_until
 
 REGISTRY_PORT = "CHRONIK_SCHEMA_REGISTRY_PORT"
-GROUPS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "2"}
-
-
-def wait_saved(cluster, archive):
-    moment = time.time() * 1000
-    producer = producer_of(cluster)
-
-    def saved():
-        produce(producer, "ticks", [b"tick"])
-        manifest = archive.newest()
-        return manifest is not None and manifest.time_ms > moment
-
-    wait_until("a backup", saved, 60)
-
-
-def restoring(directory, nodes, url, environment):
-    cluster = ProcessCluster(directory, nodes, environment)
-    for node in cluster.nodes.values():
-        node.flags = ["--restore-from", url]
-    return cluster
-
-
-def group_of(cluster):
-    return closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "billing"}))
 
 
 @pytest.mark.parametrize("store", [pytest.param("directory", marks=pytest.mark.long), "minio"])
@@ -75,9 +49,9 @@ def test_a_cluster_returns_after_the_loss_of_all_disks(tmp_path, request, store)
             writer.send_offsets_to_transaction([TopicPartition("orders", 0, 200)], group.consumer_group_metadata(), 60)
         wait_saved(cluster, archive)
         archive.bucket.delete([gone := min(archive.newest().chains.values(), key=lambda chain: -chain.end_offset).pieces[0].name])
-        assert gone in test_mirror.ctl(cluster, "remote verify", code=1)
-        wait_until("the repair", lambda: "problems: 0" in test_mirror.ctl(cluster, "remote verify"))
-        wait_until("a good status", lambda: "Backup: complete up to" in test_mirror.ctl(cluster, "remote status"))
+        assert gone in ctl(cluster, "remote verify", code=1)
+        wait_until("the repair", lambda: "problems: 0" in ctl(cluster, "remote verify"))
+        wait_until("a good status", lambda: "Backup: complete up to" in ctl(cluster, "remote status"))
         cluster.nodes[1].kill()
         produce(producer_of(cluster), "orders", values[300:])
         wait_saved(cluster, archive)
@@ -170,7 +144,7 @@ def test_a_partial_restore_serves_all_that_it_does_not_name(tmp_path):
         assert produce(producer_of(cluster), "orders", [b"next"]) == [1]
         assert consume(cluster, "orders", 2) == [b"kept", b"next"]
         wait_saved(cluster, Archive(open_bucket(RemoteConfig(url=f"file://{tmp_path}/other"))))
-        assert "problems: 0" in test_mirror.ctl(cluster, "remote verify")
+        assert "problems: 0" in ctl(cluster, "remote verify")
         assert cluster.surprises() == []
     assert archive.bucket.list() == objects
 
@@ -180,8 +154,8 @@ def registry_port(directory):
     return re.search(r"schema_registry_port = (\d+)", next(directory.rglob("*.toml")).read_text())[1]
 
 
-def ctl(cluster, line, stdin=None):
-    return test_mirror.ctl(cluster, line, stdin, REGISTRY=f"127.0.0.1:{cluster.nodes[1].environment[REGISTRY_PORT]}")
+def with_registry(cluster, line, stdin=None):
+    return ctl(cluster, line, stdin, REGISTRY=f"127.0.0.1:{cluster.nodes[1].environment[REGISTRY_PORT]}")
 
 
 def take_jobs(cluster, count):
@@ -201,18 +175,18 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
     environment |= {"CHRONIK_KAFKA__LOG_CLEANER_BACKOFF_MS": "500", "CHRONIK_KAFKA__LOG_RETENTION_CHECK_INTERVAL_MS": "500"}
     with ProcessCluster(tmp_path / "old", 1, environment) as cluster:
         for topic in ("ticks", "jobs", "table --config cleanup.policy=compact --config segment.ms=500 --config min.cleanable.dirty.ratio=0.01"):
-            ctl(cluster, f"topic create {topic}")
-        ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
-        ctl(cluster, "quota set producer_byte_rate=10MiB --for-user ann")
-        ctl(cluster, "schema register orders-value -", '"string"')
+            with_registry(cluster, f"topic create {topic}")
+        with_registry(cluster, "config set group workers share.auto.offset.reset=earliest")
+        with_registry(cluster, "quota set producer_byte_rate=10MiB --for-user ann")
+        with_registry(cluster, "schema register orders-value -", '"string"')
 
         def compacted():
-            ctl(cluster, "produce table --json", '{"key": "a", "value": "new"}\n')
-            return "old" not in ctl(cluster, "consume table")
+            with_registry(cluster, "produce table --json", '{"key": "a", "value": "new"}\n')
+            return "old" not in with_registry(cluster, "consume table")
 
-        ctl(cluster, "produce table --json", '{"key": "b", "value": "kept"}\n')
+        with_registry(cluster, "produce table --json", '{"key": "b", "value": "kept"}\n')
         for _ in range(5):
-            ctl(cluster, "produce table --json", '{"key": "a", "value": "old"}\n')
+            with_registry(cluster, "produce table --json", '{"key": "a", "value": "old"}\n')
         wait_until("a compaction", compacted)
         make_topic(cluster, "clicks", replicas=1, settings={**TIERED, "local.retention.bytes": "1"})
         produce(producer_of(cluster), "clicks", VALUES[:500])
@@ -231,8 +205,8 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
             try:
                 node.wait_ready()
                 node.environment[REGISTRY_PORT] = registry_port(tmp_path / "dev")
-                assert [ctl(copy, view) for view in views] == [ctl(cluster, view) for view in views]
-                table = map(json.loads, ctl(copy, "consume table --format json").splitlines())
+                assert [with_registry(copy, view) for view in views] == [with_registry(cluster, view) for view in views]
+                table = map(json.loads, with_registry(copy, "consume table --format json").splitlines())
                 assert {row["key"]: row["value"] for row in table} == {"a": "new", "b": "kept"}
                 assert take_jobs(copy, 1) == [b"waiting"]
                 assert consume(copy, "clicks", 500) == VALUES[:500]
@@ -248,7 +222,7 @@ def test_a_rehearsal_beside_the_cluster_has_its_state(tmp_path):
         (tmp_path / "bucket").touch()
         produce(producer_of(cluster), "ticks", [b"unsaved"])
         wait_until("the warning", lambda: "no backup for" in cluster.nodes[1].get("/health")[1], 60)
-        assert "no backup for" in test_mirror.ctl(cluster, "remote status", code=1)
+        assert "no backup for" in ctl(cluster, "remote status", code=1)
         (tmp_path / "bucket").unlink()
         (tmp_path / "away").rename(tmp_path / "bucket")
         wait_until("the next backup", lambda: "no backup for" not in cluster.nodes[1].get("/health")[1], 60)

@@ -1,9 +1,6 @@
 """The schema registry on real nodes, with real serializers."""
 
 import json
-import os
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
@@ -21,17 +18,11 @@ from chronik.testing import Cluster
 from cli.certificates import folder
 from gateway.registry.errors import RegistryError
 from gateway.registry.topic import Place, SchemasTopic
+from tests.integration.commands import transcript
 from tests.integration.pages import Runner
 from tests.processes import ROOT, ProcessCluster, wait_until
 from tests.unit.registry.harness import record, text
 from wal.system import tls_context
-
-
-def ctl(line, stdin="", **variables):
-    environment = {"CHRONIKCTL_CONFIG": os.devnull, **{f"CHRONIKCTL_{name.upper()}": str(value) for name, value in variables.items()}}
-    command = [sys.executable, "-P", ROOT / "chronik/ctl.py", *line.split(), "--timeout", "60"]
-    done = subprocess.run(command, env=environment, input=stdin, capture_output=True, text=True, check=False)
-    return f"exit {done.returncode}: {done.stderr}{done.stdout}" if done.returncode else done.stderr + done.stdout
 
 
 def test_only_the_first_batch_for_an_offset_is_appended(kafka):
@@ -104,14 +95,14 @@ def test_serializers_and_racing_registrations_survive_a_killed_leader():
         assert len({one["id"] for one in expected}) == expected[-1]["version"] == 60
         assert [http.get(f"{url}/schemas?subjectPrefix=race").json() for url in urls] == [expected] * 3
         assert sum(b'"race"' in one.key for one in kafka.records("_schemas")) == 60
-        row = json.loads(ctl("consume proto --decode -n 1 --format json", bootstrap_servers=kafka.bootstrap_servers, registry=urls[0]))
+        row = json.loads(transcript("consume proto --decode -n 1 --format json", bootstrap_servers=kafka.bootstrap_servers, registry=urls[0]))
         assert (row["value"]["error"]["code"], row["value_message"]) == (5, "google.longrunning.Operation")
 
 
 @pytest.mark.slow
 def test_commands_encode_and_decode(kafka):
     def run(line, stdin=""):
-        return ctl(line, stdin, bootstrap_servers=kafka.bootstrap_servers, registry=kafka.schema_registry_url)
+        return transcript(line, stdin, bootstrap_servers=kafka.bootstrap_servers, registry=kafka.schema_registry_url)
 
     kafka.produce("t", "plain", b"\0\0\0\0\x63")
     kafka.create_topic("copy")
@@ -138,15 +129,15 @@ def test_tls_logins_and_acls_are_those_of_the_cluster(tmp_path):
     url = f"https://127.0.0.1:{port}"
     with cluster, httpx.Client(base_url=url, verify=tls_context(ca_file=files / "ca.pem"), timeout=60, trust_env=False) as http:
         for user in ("admin", "ann"):
-            assert ctl(f"user create {user}", "secret", admin=f"127.0.0.1:{cluster.nodes[1].admin}").startswith("created")
+            assert transcript(f"user create {user}", "secret", admin=f"127.0.0.1:{cluster.nodes[1].admin}").startswith("created")
         for line in (
             "config set broker all super.users=User:admin authorizer.class.name=StandardAuthorizer",
             "acl add ann --operation write --topic orders",
         ):
-            assert not ctl(line, bootstrap_servers=cluster.bootstrap, user="admin", password="secret").startswith("exit")
+            assert not transcript(line, bootstrap_servers=cluster.bootstrap, user="admin", password="secret").startswith("exit")
         assert http.get("/subjects").status_code == http.get("/subjects", auth=("ann", "wrong")).status_code == 401
         assert http.post("/subjects/pay-value/versions", json={"schema": '"int"'}, headers={"Authorization": "Bearer secret-token"}).is_success
-        assert ctl("schema register orders-value -", '"long"', registry=url, tls_ca=files / "ca.pem", user="ann", password="secret").endswith(
+        assert transcript("schema register orders-value -", '"long"', registry=url, tls_ca=files / "ca.pem", user="ann", password="secret").endswith(
             "id 2\n"
         )
         assert http.get("/subjects", auth=("ann", "secret")).json() == ["orders-value"]

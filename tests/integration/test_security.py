@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +21,15 @@ from confluent_kafka.admin import (
 
 from chronik._kafka.client import users
 from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.login import Login
 from chronik._kafka.client.topics import ALL_BROKERS, change_settings
 from chronik.testing import Cluster
-from tests.integration.test_live import ask, feed
+from tests.integration.commands import PASSWORD, kraft_ctl
+from tests.integration.feeds import ask, feed
+from tests.integration.nodes import wait_same
 from tests.processes import ProcessCluster, wait_until
 
 MECHANISMS = {"SCRAM-SHA-256": ScramMechanism.SCRAM_SHA_256, "SCRAM-SHA-512": ScramMechanism.SCRAM_SHA_512}
-PASSWORD = "correct horse, battery=staple"
 ANN = Login("ann", PASSWORD)
 
 
@@ -49,20 +47,6 @@ def set_password(admin: AdminClient, user: str, password: str = PASSWORD) -> Non
     changes = [UserScramCredentialUpsertion(user, ScramCredentialInfo(one, 4096), password.encode()) for one in MECHANISMS.values()]
     for change in changes:
         admin.alter_user_scram_credentials([change])[user].result(30)
-
-
-def wait_same(cluster: Cluster, user: Login, read: Callable[[Client], object]) -> None:
-    """Wait until `read` returns the same from every node. A change reaches the other nodes a moment after its response."""
-
-    def ask_node(server: tuple[str, int]) -> object:
-        with Client([server], access=Access(user)) as client:
-            return read(client)
-
-    def same() -> bool:
-        first, *others = map(ask_node, parse_servers(cluster.bootstrap_servers))
-        return all(other == first for other in others)
-
-    wait_until("all nodes to have the change", same)
 
 
 def require(cluster: Cluster, mechanisms: str) -> None:
@@ -83,16 +67,6 @@ def cluster() -> Iterator[Cluster]:
         for node in range(1, 4):
             assert "Traceback" not in cluster.log(node)
             assert PASSWORD not in cluster.log(node)
-
-
-def kraft_ctl(cluster: ProcessCluster, *command: str, text: str = "", **environment: str) -> subprocess.CompletedProcess[str]:
-    """`text`: the standard input. The command has no terminal."""
-    admin = ",".join(f"{node.host}:{node.admin}" for node in cluster.nodes.values())
-    addresses = {"CHRONIKCTL_BOOTSTRAP_SERVERS": cluster.bootstrap, "CHRONIKCTL_ADMIN": admin}
-    program = [sys.executable, "-m", "chronik.ctl", *command]
-    return subprocess.run(
-        program, input=text, capture_output=True, text=True, check=False, start_new_session=True, env={**os.environ, **addresses, **environment}
-    )
 
 
 def test_the_first_user_of_a_cluster_that_was_never_open(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ import chronik
 from benchmarks.ports import free_ports
 from cli.exits import Exit
 from tests.certificates import make_authority, make_certificate, make_pkcs12
-from tests.integration.test_security import PASSWORD, kraft_ctl
+from tests.integration.commands import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster, wait_until
 from wal.system import tls_context
 

@@ -17,22 +17,12 @@ from broker.partition.partition import EARLIEST_LOCAL
 from broker.remote.bucket import open_bucket
 from chronik._kafka.client.client import Client, parse_servers
 from chronik._kafka.client.offsets import list_offsets
+from tests.integration.buckets import TIERED, VALUES, wait_tier
+from tests.integration.commands import ctl
 from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of, reassign
-from tests.integration.test_bucket import minio  # noqa: F401
-from tests.integration.test_mirror import ctl
 from tests.processes import ProcessCluster, wait_until
 
 SMALL = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1", "CHRONIK_KAFKA__TRANSACTION_STATE_LOG_NUM_PARTITIONS": "1"}
-TIERED = {"remote.storage.enable": "true", "segment.bytes": "1048576", "file.delete.delay.ms": "0"}
-VALUES = [b"%10000d" % number for number in range(1200)]
-
-
-def wait_tier(cluster, field, least):
-    def reached():
-        rows = json.loads(cluster.nodes[1].get("/admin/remote")[1]).get("partitions")
-        return rows and rows[0][field] >= least
-
-    wait_until(f"{field} {least}", reached, 40)
 
 
 @pytest.mark.timeout(240)

@@ -16,8 +16,8 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from websockets.exceptions import InvalidStatus
 
 from tests.certificates import make_authority, make_certificate
-from tests.integration.test_live import ask, feed, records
-from tests.integration.test_security import PASSWORD, kraft_ctl
+from tests.integration.commands import PASSWORD, kraft_ctl
+from tests.integration.feeds import ask, feed, records
 from tests.processes import ProcessCluster, wait_until
 from wal.system import tls_context
 

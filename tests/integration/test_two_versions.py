@@ -1,46 +1,32 @@
-"""An upgrade without stopping: nodes of an older version, whose wheel is built from git, and of this one work side by side."""
+"""An upgrade without stopping: nodes of an older version, taken from git, and of this one work side by side."""
 
 from __future__ import annotations
 
-import io
 import json
-import os
-import subprocess
-import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 
 import chronik
+from broker.backup.archive import Archive
+from broker.config import RemoteConfig
+from broker.remote.bucket import open_bucket
+from tests.integration.buckets import TIERED, VALUES, environment_of, replacing, wait_saved, wait_tier
+from tests.integration.commands import administer, ctl
 from tests.integration.load import Load
-from tests.integration.support import make_topic
-from tests.integration.test_moving import FEW_COORDINATORS, ctl, in_sync
-from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.integration.nodes import FEW_COORDINATORS, get, in_sync
+from tests.integration.older import LAST_RELEASE, older_version
+from tests.integration.support import consume, make_topic, produce, producer_of
+from tests.processes import ProcessCluster, wait_until
 
 OLDER = "c5fb51d"
 """The oldest commit from which a cluster can be upgraded without stopping. Raise it only with a note in CHANGELOG.md."""
 
 
-def older_version(folder: Path, commit: str = OLDER) -> list[str]:
-    """Build and install the wheel of the older version, and return the command line of its `chronik-server`."""
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"commit {commit} is not available: {archive.stderr.decode()[:200]}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder / "sources", filter="data")
-    pip, site = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"), folder / "site"
-    build = ("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", str(folder), str(folder / "sources"))
-    subprocess.run([*pip, *build], env={**os.environ, "CHRONIK_COMPILED": "0"}, check=True)
-    subprocess.run([*pip, "install", "--no-deps", "--no-index", "--target", str(site), *map(str, folder.glob("*.whl"))], check=True)
-    # Before the editable installation of this version.
-    return ["env", f"PYTHONPATH={site}", sys.executable, "-P", str(site / "chronik" / "__main__.py")]
-
-
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> None:
-    older = older_version(tmp_path / "older")
+    older = older_version(tmp_path / "older", OLDER)
     cluster = ProcessCluster(tmp_path, environment=FEW_COORDINATORS)
     for node in cluster.nodes.values():
         node.program = older
@@ -61,7 +47,7 @@ def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> No
         assert load.problems() == [] and cluster.surprises() == []
 
         # Nothing prevents a return until the first task is stored.
-        wait_until("the new level", lambda: ctl(cluster, "rebalance").returncode == 0)
+        wait_until("the new level", lambda: administer(cluster, "rebalance").returncode == 0)
         third = cluster.nodes[3]
         third.terminate()
         third.program = older
@@ -74,22 +60,66 @@ def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> No
         assert json.loads(third.get("/admin/tasks")[1])[0]["state"] == "done"
 
 
-@pytest.mark.long
-@pytest.mark.timeout(400)
-def test_the_last_release_is_upgraded_under_load_and_a_node_can_go_back_meanwhile(tmp_path):
-    released, current = older_version(tmp_path / "older", "c7e7c31e"), chronik.program()
-    cluster = ProcessCluster(tmp_path, environment=FEW_COORDINATORS)
+def roll_forward_and_back(cluster, load, released, after_each=lambda: None):
+    """Upgrade all nodes. The first one goes back to the release in between."""
+    current = chronik.program()
+    for step, (number, program) in enumerate([(1, current), (2, current), (1, released), (3, current), (1, current)]):
+        wait_until("all replicas to be in sync", lambda: in_sync(cluster))
+        node = cluster.nodes[number]
+        assert node.terminate() == 0
+        node.program = program
+        node.start()
+        node.wait_ready()
+        make_topic(cluster, f"step-{step}")
+        load.wait_progress()
+        after_each()
+
+
+def cluster_of(program, directory, environment):
+    cluster = ProcessCluster(directory, environment=environment)
     for node in cluster.nodes.values():
-        node.program = released
-    with cluster:
+        node.program = program
+    return cluster
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_the_oldest_release_that_allows_it_is_upgraded_under_load_and_a_node_can_go_back_meanwhile(tmp_path):
+    released = older_version(tmp_path / "older", "c7e7c31e")
+    with cluster_of(released, tmp_path, FEW_COORDINATORS) as cluster:
         with Load(cluster) as load:
-            for step, (number, program) in enumerate([(1, current), (2, current), (1, released), (3, current), (1, current)]):
-                wait_until("all replicas to be in sync", lambda: in_sync(cluster))
-                node = cluster.nodes[number]
-                assert node.terminate() == 0
-                node.program = program
-                node.start()
-                node.wait_ready()
-                make_topic(cluster, f"step-{step}")
-                load.wait_progress()
+            roll_forward_and_back(cluster, load, released)
         assert load.problems() == [] and cluster.surprises() == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_the_last_release_is_upgraded_under_load_while_both_versions_tier_and_back_up(tmp_path):
+    released = older_version(tmp_path / "older", LAST_RELEASE)
+    remote = RemoteConfig(url=f"file://{tmp_path}/bucket")
+    archive = Archive(open_bucket(remote))
+    written = []
+
+    def tier_and_save():
+        values = VALUES[len(written) : len(written) + 200]
+        produce(producer_of(cluster), "clicks", values)
+        written.extend(values)
+        wait_tier(cluster, "local_start_offset", len(written) - 190)
+        wait_saved(cluster, archive)
+
+    with cluster_of(released, tmp_path / "nodes", environment_of(remote)) as cluster:
+        assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {"0.3.0"}
+        make_topic(cluster, "ticks")
+        make_topic(cluster, "clicks", settings={**TIERED, "local.retention.bytes": "1", "segment.ms": "500"})
+        with Load(cluster) as load:
+            tier_and_save()
+            roll_forward_and_back(cluster, load, released, tier_and_save)
+        assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {chronik.__version__}
+        assert load.problems() == [] and cluster.surprises() == []
+        assert consume(cluster, "clicks", len(written)) == written
+        wait_saved(cluster, archive)
+        assert "problems: 0" in ctl(cluster, "remote verify")
+
+    with replacing(tmp_path / "restored", 1, remote) as restored:
+        assert consume(restored, "clicks", len(written)) == written
+        assert load.problems(restored) == [] and restored.surprises() == []

@@ -20,8 +20,8 @@ from websockets.exceptions import WebSocketException
 
 from broker.io.machine import raise_descriptor_limit
 from tests.integration.load import Load
+from tests.integration.machine import Machine, running
 from tests.integration.support import QUIET, make_topic
-from tests.integration.test_workers import Machine, running
 from tests.processes import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]

@@ -5,9 +5,9 @@ import random
 import pytest
 
 import chronik
+from tests.integration.compacted import TOPIC, read_all
+from tests.integration.older import older_version
 from tests.integration.support import make_topic, producer_of
-from tests.integration.test_compaction import TOPIC, read_all
-from tests.integration.test_two_versions import older_version
 from tests.processes import ProcessCluster, wait_until
 from wal.tools.inspect import dump
 

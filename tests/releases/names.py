@@ -9,7 +9,7 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from tests.integration.test_workers import Machine
+from tests.integration.machine import Machine
 from tests.processes import wait_until
 from tests.wire import Wire
 

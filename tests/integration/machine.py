@@ -1,0 +1,147 @@
+"""A supervisor with its workers, and clients for it."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+
+import chronik
+from benchmarks.ports import free_base
+from tests.integration.support import ADMIN, QUIET
+from tests.processes import wait_until
+
+WORKERS = 3
+PORTS = [0, 1, 2, 3, *range(100, 103 + 3 * WORKERS)]
+
+
+class Machine:
+    """One machine with several workers. `start` may be called again after the supervisor has ended."""
+
+    def __init__(self, directory: Path, count: int = WORKERS, **environment: str) -> None:
+        self.count = count
+        self.kafka = free_base(PORTS)
+        self.api, self.bootstrap = self.kafka + 3, f"127.0.0.1:{self.kafka}"
+        self.directory, self.log = directory, directory / "log"
+        self.environment = {
+            **os.environ,
+            "CHRONIK_KAFKA_PORT": str(self.kafka),
+            "CHRONIK_CLUSTER_NODE_ADDR": f"127.0.0.1:{self.kafka + 1}",
+            "CHRONIK_ADMIN_PORT": str(self.kafka + 2),
+            "CLUSTER_API_PORT": str(self.api),
+            "CHRONIK_DATA_DIR": str(directory / "data"),
+            "CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR": "3",
+            "WORKER_RESTART_DELAY": "100",
+            "WORKER_MEMORY_LIMIT": str(512 << 20),
+            **environment,
+        }
+        self.supervisor: subprocess.Popen[bytes]
+
+    def start(self) -> None:
+        with open(self.log, "ab") as log:
+            self.supervisor = subprocess.Popen(
+                [*chronik.program(), "start", "--workers", str(self.count)], env=self.environment, stdout=log, stderr=log, stdin=subprocess.DEVNULL
+            )
+
+    def get(self, path: str, content: object = None, port: int = 0) -> tuple[int, str]:
+        """GET, or POST with `content`. Without `port`, to the supervisor."""
+        data = None if content is None else json.dumps(content).encode()
+        request = urllib.request.Request(f"http://127.0.0.1:{port or self.api}{path}", data, {"Content-Type": "application/json"})
+        try:
+            with urllib.request.urlopen(request, timeout=20) as response:
+                return response.status, response.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+
+    def workers(self) -> list[dict[str, Any]]:
+        found: list[dict[str, Any]] = json.loads(self.get("/stats")[1])["workers"]
+        return found
+
+    def pids(self) -> set[int]:
+        return {worker["pid"] for worker in self.workers()}
+
+    def wait_healthy(self) -> None:
+        wait_until("all workers to be ready", lambda: self.get("/health")[0] == 200)
+
+
+@contextmanager
+def running(made: Machine) -> Iterator[Machine]:
+    made.start()
+    try:
+        made.wait_healthy()
+        yield made
+    except AssertionError as error:
+        raise AssertionError(f"{error}\n{made.log.read_text()[-6000:]}") from error
+    finally:
+        made.supervisor.kill()
+        made.supervisor.wait()
+        for lock in made.directory.glob("data*/lock"):
+            if lock.read_text().strip():
+                try:
+                    os.kill(int(lock.read_text()), signal.SIGKILL)
+                except ProcessLookupError:
+                    continue
+
+
+class Load:
+    """Produces numbers in the background until `stop`, which returns how many were acknowledged."""
+
+    def __init__(self, machine: Machine, topic: str) -> None:
+        bootstrap = f"127.0.0.1:{machine.kafka}"
+        admin = AdminClient({"bootstrap.servers": bootstrap, **ADMIN})
+        admin.create_topics([NewTopic(topic, 1, 3)])[topic].result(30)
+        self._topic = topic
+        self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "linger.ms": 0, "retry.backoff.ms": 20, **QUIET})
+        self._ending = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self.sent = self.acknowledged = 0
+        self.errors: list[object] = []
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._ending.is_set():
+            self._producer.produce(self._topic, b"%d" % self.sent, on_delivery=self._delivered)
+            self.sent += 1
+            self._producer.poll(0.005)
+        self._producer.flush(60)
+
+    def _delivered(self, error: object, _message: object) -> None:
+        if error is None:
+            self.acknowledged += 1
+        else:
+            self.errors.append(error)
+
+    def progress(self) -> None:
+        """Wait until a record that is sent from now on is acknowledged."""
+        wanted = self.sent + 1
+        wait_until("an acknowledgement", lambda: self.acknowledged > wanted)
+
+    def stop(self) -> int:
+        self._ending.set()
+        self._thread.join(90)
+        assert self.errors == [] and self.acknowledged == self.sent
+        return self.sent
+
+
+def read_all(machine: Machine, topic: str, count: int) -> list[int]:
+    consumer = Consumer({"bootstrap.servers": f"127.0.0.1:{machine.kafka}", "group.id": "reader", "enable.partition.eof": True, **QUIET})
+    consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+    values: list[int] = []
+    while len(values) < count:
+        message = consumer.poll(30)
+        assert message is not None, f"{len(values)} of {count} records"
+        if message.error() is None:
+            values.append(int(message.value()))
+    consumer.close()
+    return values
