@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -19,50 +17,32 @@ from raft.core.core import Role
 from raft.core.message import Message
 from raft.core.replica_id import node_of, replica_of
 from tests.simulation.calls import Calls
-from tests.simulation.cleaning.workload import CLEANING, KeyValues
-from tests.simulation.consumers import CONSUMERS, Consuming
-from tests.simulation.coordinating import COORDINATORS, Coordinating
+from tests.simulation.cleaning.workload import KeyValues
 from tests.simulation.faults import Faults
 from tests.simulation.invariants import Broken, Fact, Invariants, check_range, entries_of, is_same
 from tests.simulation.node import SimNode
-from tests.simulation.queues.cluster import QUEUES, QueueCluster
 from tests.simulation.scheduler import SECOND_US, Scheduler
-from tests.simulation.streams import STREAMS, Streaming
-from tests.simulation.whole.cluster import WHOLE, WholeCluster
-from tests.simulation.workload import REPLICATION, Replication, Workload
+from tests.simulation.workload import Replication, Workload
 from tests.simulation.world import SimNetwork
-from tests.strict import strict_coordinators
 from wal.entry import META_GROUP, META_TOPIC, Entry, GroupId
 from wal.segments import rewriting
 from wal.segments.segment import SegmentReader, read_entries, read_start_state, segment_name
 from wal.settings import BLOCK_BYTES
 
+FAULTS_US = 8 * SECOND_US
 HEAL_US = 30 * SECOND_US
 STEP_US = 200_000
-CLIENTS: dict[str, Callable[[Any], Workload]] = {
-    REPLICATION: Replication,
-    COORDINATORS: Coordinating,
-    CONSUMERS: Consuming,
-    STREAMS: Streaming,
-    CLEANING: KeyValues,
-}
-WORKLOADS = (*CLIENTS, WHOLE, QUEUES)
-
-
-@dataclass
-class Result:
-    seed: int
-    fingerprint: str
-    events: int
-    healed_ms: int
-    counts: Counter[str]
 
 
 class Cluster:
-    """Owns the nodes, the clients, and what the checks remember about them."""
+    """Owns the nodes, the clients, and what the checks remember about them.
 
-    def __init__(self, seed: int, workload: str = REPLICATION) -> None:
+    `only_fault`: name of the only fault, for those with several steps: other faults usually interrupt them.
+    """
+
+    def __init__(self, seed: int, clients: Callable[[Any], Workload] = Replication, only_fault: str = "") -> None:
         self.seed = seed
+        self.only_fault = only_fault
         self.scheduler = Scheduler(seed)
         self.random: Random = self.scheduler.random
         self.counts: Counter[str] = Counter()
@@ -70,7 +50,7 @@ class Cluster:
         damage = self.random.random() < 0.4
         self.node_ids = list(range(1, nodes + 1))
         self.first_voters = self.node_ids[:3]
-        self.workload: Workload = CLIENTS[workload](self)
+        self.workload: Workload = clients(self)
         self.topics: dict[GroupId, str] = self.workload.topics
         self.victim = self.random.choice(self.node_ids) if damage else 0  # nodes with damaged files; a minority, so that nothing is lost
         self.has_meta = self.workload.has_meta and not damage  # a damaged replica of `__meta` needs an administrator, who replaces the broker
@@ -94,6 +74,12 @@ class Cluster:
         self.configs: dict[GroupId, TopicConfig] = {}  # of the topics that have their own settings
         self.adapt_context: Callable[[SimNode, PartitionContext], PartitionContext] = lambda node, context: context
         self.workload.open()
+
+    def run(self) -> None:
+        """Faults, healing, and the final checks. Raises Broken."""
+        step_bytes = BLOCK_BYTES if isinstance(self.workload, KeyValues) else rewriting.STEP_BYTES  # so that a tiny segment takes several steps
+        with patch.object(rewriting, "STEP_BYTES", step_bytes):
+            _run(self)
 
     def is_compacted(self, group: GroupId) -> bool:
         return group in self.configs and self.configs[group].compacted
@@ -200,52 +186,25 @@ class Cluster:
         self.counts[what if ok else f"{what}_not"] += 1
 
 
-def run_seed(seed: int, workload: str = REPLICATION, fault_seconds: float = 8.0, only_fault: str = "") -> Result:
-    """One whole run.
-
-    Args:
-        seed: determines the whole run.
-        workload: what clients do, one of WORKLOADS.
-        fault_seconds: simulated time with faults.
-        only_fault: name of the only fault, for those with several steps: other faults usually interrupt them.
-
-    Raises:
-        Broken: an invariant does not hold; its text says which. Run the same seed again to see it again.
-    """
-    disabled = logging.root.manager.disable
-    logging.disable(logging.CRITICAL)
-    try:
-        step_bytes = BLOCK_BYTES if workload == CLEANING else rewriting.STEP_BYTES  # so that a tiny segment takes several steps
-        with strict_coordinators(), patch.object(rewriting, "STEP_BYTES", step_bytes):
-            if workload in CLIENTS:
-                return _run(Cluster(seed, workload), fault_seconds, only_fault)
-            cluster = QueueCluster(seed) if workload == QUEUES else WholeCluster(seed)
-            healed_ms = cluster.run()
-            return Result(seed, cluster.scheduler.fingerprint(), cluster.scheduler.events, healed_ms, cluster.counts)
-    finally:
-        logging.disable(disabled)
-
-
-def _run(cluster: Cluster, fault_seconds: float, only_fault: str) -> Result:
+def _run(cluster: Cluster) -> None:
     scheduler = cluster.scheduler
     scheduler.after_event = cluster.invariants.after_event
     for node in cluster.nodes.values():
         node.start()
     cluster.workload.start()
     scheduler.at(STEP_US, cluster.reconcile)
-    faults = Faults(cluster, only_fault)
+    faults = Faults(cluster, cluster.only_fault)
     faults.start()
-    scheduler.run_until(int(fault_seconds * SECOND_US))
+    scheduler.run_until(FAULTS_US)
     faults.heal()
-    healed_ms = heal(cluster)
+    heal(cluster)
     check_at_rest(cluster)
     for node in cluster.nodes.values():
         cluster.counts.update({f"file_{name}": count for name, count in node.files.faults.counted.items()})
-    return Result(cluster.seed, scheduler.fingerprint(), scheduler.events, healed_ms, cluster.counts)
 
 
-def heal(cluster: Cluster) -> int:
-    """Wait until every client has succeeded once more and paused, and all replicas are equal. Returns the ms that this took."""
+def heal(cluster: Cluster) -> None:
+    """Wait until every client has succeeded once more and paused, and all replicas are equal."""
     scheduler = cluster.scheduler
     start_us = scheduler.now_us
     if cluster.victim:
@@ -256,7 +215,7 @@ def heal(cluster: Cluster) -> int:
         scheduler.run_until(scheduler.now_us + STEP_US)
         trouble = cluster.workload.waiting() or why_not_equal(cluster)
         if not trouble:
-            return (scheduler.now_us - start_us) // 1000
+            return
     raise Broken(f"NoProgress: {HEAL_US // SECOND_US} s after healing: {trouble}")
 
 

@@ -10,7 +10,6 @@ from tests.simulation.coordinator_invariants import CoordinatorStatesEqual, Grou
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 
-CONSUMERS = "consumers"
 SETTINGS = {"group.consumer.session.timeout.ms": SESSION_MS, "group.consumer.assignment.interval.ms": 60}
 
 

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
     from tests.simulation.node import SimNode
 
-COORDINATORS = "coordinators"
 CLIENT_LOSS = 0.015
 ACCOUNTS_TOPIC, INPUT_TOPIC, PLAIN_TOPIC = "accounts", "input", "plain"
 PARTITIONS = {TRANSACTIONS_TOPIC: (1, 1, 2), GROUPS_TOPIC: (1,), ACCOUNTS_TOPIC: (2,), INPUT_TOPIC: (2,)}

@@ -24,10 +24,8 @@ from broker.partition.appending import Appender
 from broker.partition.partition import Partition
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionGate
-from chronik._kafka.errors import ErrorCode, KafkaError
+from tests.simulation.mutation import Mutant, Patch
 from wal.entry import GroupId
-
-Patch = tuple[Any, str, Any]
 
 
 def _answered_at_once(kind: type) -> list[Patch]:
@@ -197,21 +195,21 @@ def _marker_confirmed_before_the_commit() -> list[Patch]:
     return [(Appender, "append_marker", append)]
 
 
-COORDINATOR_MUTANTS: dict[str, Callable[[], list[Patch]]] = {
-    "transactions: reply before the commit": _reply_before_the_commit,
-    "transactions: no epoch bump at the end of a transaction": _no_epoch_bump,
-    "transactions: marker lost at failover": _marker_lost_at_failover,
-    "transactions: fencing by epoch skipped": _no_fencing_by_epoch,
-    "transactions: verification skipped": _not_verified,
-    "transactions: verification outlives the marker": _verification_outlives_the_marker,
-    "transactions: overtaken markers count": _overtaken_markers_count,
-    "transactions: marker confirmed before its commit": _marker_confirmed_before_the_commit,
-    "transactions: fenced while the markers of the one before are written": _fenced_while_markers_are_written,
-    "transactions: open transactions are stable": _open_transactions_are_stable,
-    "transactions: aborted ones are not named to readers": _aborted_transactions_are_not_named,
-    "groups: reply before the commit": _group_answers_before_the_commit,
-    "groups: a fetch overtakes the commits before it": _fetch_overtakes_commits,
-    "groups: commit accepted from an old generation": _old_generation_commits,
-    "groups: offsets of a transaction show before its commit": _offsets_show_before_the_commit,
-    "groups: require_stable ignored": _offsets_of_an_open_transaction_are_told,
+COORDINATOR_MUTANTS = {
+    "transactions: reply before the commit": Mutant(_reply_before_the_commit),
+    "transactions: no epoch bump at the end of a transaction": Mutant(_no_epoch_bump),
+    "transactions: marker lost at failover": Mutant(_marker_lost_at_failover),
+    "transactions: fencing by epoch skipped": Mutant(_no_fencing_by_epoch),
+    "transactions: verification skipped": Mutant(_not_verified),
+    "transactions: verification outlives the marker": Mutant(_verification_outlives_the_marker),
+    "transactions: overtaken markers count": Mutant(_overtaken_markers_count),
+    "transactions: marker confirmed before its commit": Mutant(_marker_confirmed_before_the_commit),
+    "transactions: fenced while the markers of the one before are written": Mutant(_fenced_while_markers_are_written),
+    "transactions: open transactions are stable": Mutant(_open_transactions_are_stable),
+    "transactions: aborted ones are not named to readers": Mutant(_aborted_transactions_are_not_named),
+    "groups: reply before the commit": Mutant(_group_answers_before_the_commit),
+    "groups: a fetch overtakes the commits before it": Mutant(_fetch_overtakes_commits),
+    "groups: commit accepted from an old generation": Mutant(_old_generation_commits),
+    "groups: offsets of a transaction show before its commit": Mutant(_offsets_show_before_the_commit),
+    "groups: require_stable ignored": Mutant(_offsets_of_an_open_transaction_are_told),
 }

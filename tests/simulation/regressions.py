@@ -1,10 +1,10 @@
-"""Seeds of the workload `replication` that have found bugs, and the bug of each. Every test run includes them.
+"""Seeds that have found bugs, and the bug of each, by workload. CI runs them.
 
 A seed leads to a different run if code or simulator use random numbers in another order. Then search for a new seed (`make mutants` has some of the
 bugs; for the others, undo the fix and run a hundred seeds), or replace the seed by a small test.
 """
 
-REGRESSIONS: dict[int, str] = {
+REPLICATION = {
     3: "a member never got another snapshot if its status message was lost and the leader had trimmed its log meanwhile",
     6: "the journal was full of entries that had to be copied, without room for the copies: flushes stopped",
     31: "a follower that got an entry after its commit index was sent never learned that the entry was committed",
@@ -17,9 +17,12 @@ REGRESSIONS: dict[int, str] = {
     903652: "a replica won and lost its leadership between two turns; it was announced but never withdrawn, and a follower waited forever",
 }
 
-COORDINATOR_REGRESSIONS: dict[int, str] = {
+COORDINATORS = {
     596: "responses that were sent together with appends were lost with that session, and the leader waited for them forever",
     2024: "a follower responded to late heartbeats of its former leader, which then served reads from its old state",
     770: "late votes elected a candidate with damaged files, which never served and kept the others from campaigning",
 }
-"""The same for the workload `coordinators`."""
+
+CLUSTER = {25012: "a false alarm: a delayed call reached the next process of its node"}
+
+REGRESSIONS = {"replication": REPLICATION, "coordinators": COORDINATORS, "cluster": CLUSTER}

@@ -1,6 +1,6 @@
 """`python -m tests.simulation.run --seeds 1000 [--first 0]` or `--seed 17`: run seeds; print the counters and each failing seed.
 
-`--workload` selects the clients (WORKLOADS in `tests.simulation.cluster`). Without it, `--seeds` runs all workloads, `--seed` the first.
+`--workload` selects a workload (WORKLOADS in `tests.simulation.workloads`). Without it, `--seeds` runs all workloads, `--seed` the first.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 import traceback
 from collections import Counter
 
-from tests.simulation.cluster import WORKLOADS, Result, run_seed
+from tests.simulation.workloads import WORKLOADS, Result, run_seed
 
 
 def run_caught(job: tuple[int, str]) -> Result | str:
@@ -54,7 +54,7 @@ def run_many(workload: str, options: argparse.Namespace) -> list[str]:
         for done, outcome in enumerate(pool.imap_unordered(run_caught, seeds), 1):
             if isinstance(outcome, str):
                 failed.append(outcome)
-                print(outcome.split("\n", 1)[0] + " " + outcome.strip().rsplit("\n", 1)[-1] if options.quiet else outcome, flush=True)
+                print(outcome.split("\n", 1)[0] + " " + outcome.strip().rsplit("\n", 2)[-2] if options.quiet else outcome, flush=True)
             else:
                 counts.update(outcome.counts)
             if done % 50 == 0 and sys.stderr.isatty():

@@ -12,7 +12,6 @@ from tests.simulation.coordinating import PLAIN_PARTITIONS, PLAIN_TOPIC
 from tests.simulation.invariants import Broken
 from tests.unit.coordinator.topologies import heartbeat_request, part, topology
 
-STREAMS = "streams"
 TOPOLOGY = topology(part([PLAIN_TOPIC], stores=[PLAIN_TOPIC]))
 SETTINGS = {
     "group.streams.session.timeout.ms": SESSION_MS,

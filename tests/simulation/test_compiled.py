@@ -13,7 +13,7 @@ from chronik._packages import VARIABLE
 
 PROGRAM = """
 import sys
-from tests.simulation.cluster import WORKLOADS, run_seed
+from tests.simulation.workloads import WORKLOADS, run_seed
 from broker.version import running
 print(running(), file=sys.stderr)
 for workload in WORKLOADS:

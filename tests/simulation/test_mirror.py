@@ -1,171 +1,16 @@
-"""Whole nodes mirror a simulated source, and promote the copy while they are killed, frozen and cut off.
-
-`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1).
-"""
-
-from dataclasses import replace
-from types import SimpleNamespace
+"""Scenes in which whole nodes mirror a simulated source. Faults are in the workload `mirrors`."""
 
 import pytest
 
 from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
-from broker.mirror.promotion import PromotionRequest
-from broker.node.administration.operations import Operations
-from broker.node.parts.refused import Refused
 from broker.shares.acknowledgements import Verdict
-from chronik._kafka.errors import ErrorCode
-from chronik._kafka.records.batch import TRANSACTIONAL_BIT, walk_header
+from chronik._kafka.records.batch import walk_header
 from chronik._kafka.records.builder import build_batch
-from chronik._kafka.records.control import Marker, marker_batch, read_marker
 from chronik._kafka.records.reader import Record
-from tests.simulation.scheduler import SECOND_US
-from tests.simulation.test_tasks import SEEDS
-from tests.simulation.whole.cluster import WholeCluster
-from tests.simulation.whole.events import Events
-from tests.simulation.whole.loop import SimLoop
+from tests.simulation.mirrors.source import GROUP, TOPIC, SourceLog
 from tests.simulation.whole.process import WALL_MS
-from tests.simulation.whole.source import GROUP, TOPIC, SimSource, SourceLog
 from tests.unit.shares.bench import Bench, Member
-
-PRODUCER, TRANSACTIONS = 0, 1
-NEW = bytes(build_batch([Record(0, WALL_MS, b"new", b"new")], producer=(PRODUCER, 0, 0)))
-
-
-class Move:
-    def __init__(self, seed, nodes, starts, settings):
-        self.cluster = cluster = WholeCluster(seed, nodes)
-        self.random, self.scheduler = cluster.random, cluster.scheduler
-        self.source = SimSource(self.scheduler, [SourceLog(start) for start in starts])
-        self.source.settings = {"cleanup.policy": "delete"}
-        self.written = 0
-        self.acknowledged = {}
-        cluster.seeds = tuple(cluster.nodes)
-        self.scheduler.after_event = cluster.invariants.after_event
-        settings = {"offsets.topic.num.partitions": "1", "log.retention.check.interval.ms": "1000", **settings}
-        for process in cluster.nodes.values():
-            process.configure = lambda config: replace(config, kafka={**config.kafka, **settings})
-            process.start()
-
-    def run_for(self, seconds):
-        self.scheduler.run_until(self.scheduler.now_us + int(seconds * SECOND_US))
-
-    def wait(self, condition):
-        end_us = self.scheduler.now_us + 200 * SECOND_US
-        while not (found := condition()):
-            assert self.scheduler.now_us < end_us, self.cluster.why_not_settled()
-            self.run_for(0.2)
-        return found
-
-    def ask(self, method, *arguments):
-        async def work(process):
-            node = process.node
-            try:
-                return await getattr(Operations(node.base, node.progress, node.health).mirrors, method)(*arguments)
-            except Refused as refused:
-                return {"error": str(refused)}
-
-        answers = []
-        self.cluster.administrator.ask(work, answers.append)
-        return self.wait(lambda: answers)[0]
-
-    def create(self):
-        self.wait(lambda: not self.cluster.why_not_settled())
-        assert self.ask("create", Mirror("old", ("source:9092",)), False)["created"]
-
-    def status(self):
-        return self.ask("status", "old")
-
-    def promote(self, **flags):
-        return self.ask("promote", "old", PromotionRequest(quiet_ms=500, **flags))
-
-    def wait_for_copy(self):
-        self.wait(lambda: [one["end_offset"] for one in self.status().get("partitions", ())] == [log.end for log in self.source.logs])
-
-    def pause(self, paused):
-        assert "error" not in self.ask("change", ChangeMirror("old", paused=paused))
-        self.run_for(1)
-
-    def write(self, log, count=1, transactional=False, gap=0):
-        """The plain batches all have the producer id and the sequence of NEW."""
-        self.written += 1
-        records = [Record(0, WALL_MS, b"%d-%d" % (self.written, number), b"v" * 200) for number in range(count)]
-        producer = (TRANSACTIONS if transactional else PRODUCER, 0, 0)
-        log.append(build_batch(records, producer=producer, attributes=TRANSACTIONAL_BIT if transactional else 0), gap)
-
-    def end_transaction(self, log):
-        log.append(marker_batch(Marker(TRANSACTIONS, 0, 77, self.random.random() < 0.5), WALL_MS))
-
-    def change_source(self):
-        log, chance = self.random.choice(self.source.logs), self.random.random()
-        self.source.up = self.random.random() > (0.01 if self.source.up else 0.8)
-        if chance < 0.02:
-            log.elect()
-        elif chance < 0.2:
-            self.end_transaction(log)
-        elif chance < 0.3:
-            log.committed = self.random.randint(log.start, log.end)
-        else:
-            self.write(log, self.random.choice((1, 3, 8)), chance < 0.6, self.random.choice((0,) * 12 + (5, 2**31, 2**33 + 1)))
-
-    @property
-    def groups(self):
-        image = max((process.image for process in self.cluster.nodes.values()), key=lambda image: image.version)
-        return [one.group_id for one in image.topics[TOPIC].partitions] if TOPIC in image.topics else []
-
-    def keep_producing(self):
-        """A producer that was moved too early sends NEW to every replica, again and again."""
-        for number, group in enumerate(self.groups):
-
-            def answered(result, number=number):
-                if result.error == ErrorCode.NONE:
-                    assert self.acknowledged.setdefault(number, result.base_offset) == result.base_offset
-
-            for process in self.cluster.nodes.values():
-                if process.serving and (partition := process.partitions.get(group)):
-                    process.clock.run(lambda to=partition: to.append(memoryview(bytearray(NEW)), -1, answered))
-        self.scheduler.at(200_000, self.keep_producing)
-
-    def batches(self, number):
-        """The batches with records of a copy, as (base offset, bytes from the magic byte on)."""
-        reader = SimpleNamespace(group=self.groups[number], history=SimpleNamespace(name=TOPIC))
-        found, offset = [], self.source.logs[number].start
-        while data := b"".join(self.cluster._read_at(reader, offset).chunks):
-            while data:
-                base_offset, size, last_offset = walk_header(data, 0)
-                assert int.from_bytes(data[12:16], "big", signed=True) < 1000, "a leader epoch of the source"
-                found += [(base_offset, data[16:size])] if size > 61 else []
-                data, offset = data[size:], last_offset + 1
-        return found
-
-    def source_batches(self, number):
-        log = self.source.logs[number]
-        return [(one.base_offset, one.data[16:]) for one in log.batches if one.end_offset > log.start]
-
-    def committed(self):
-        for process in self.cluster.nodes.values():
-            for machine in process.member.coordination.groups.leading():
-                return [one[:2] for one in machine.offsets.fetch(GROUP, [(TOPIC, b"", range(len(self.source.logs)))], True)[0]]
-        return None
-
-
-@pytest.fixture
-def begin(monkeypatch):
-    moves = []
-
-    async def connect(loop, factory, host, *_, **__):
-        if host != "source":
-            raise ConnectionRefusedError("nothing listens here")
-        return moves[0].source.accept(loop._clock, factory())
-
-    def begin(seed=2, nodes=1, starts=(0,), settings=()):
-        moves.append(Move(seed, nodes, starts, dict(settings)))
-        return moves[0]
-
-    monkeypatch.setattr(SimLoop, "create_connection", connect)
-    yield begin
-    for process in moves[0].cluster.nodes.values():
-        process.clock.alive = False
 
 
 @pytest.fixture
@@ -177,62 +22,6 @@ def move(begin):
     move.create()
     move.wait_for_copy()
     return move
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
-@pytest.mark.parametrize("force", [False, True])
-def test_promotion_with_faults(begin, seed, force):
-    move = begin(seed, 3, (0, 2**32 + 5))
-    logs = move.source.logs
-    move.write(logs[1], 5)
-    logs[1].start += 2
-    move.create()
-    move.wait_for_copy()
-    move.keep_producing()
-    events = Events(move.cluster)
-    events.kinds = [events.kill, events.kill, events.kill_all, events.freeze, events.isolate, events.restart_orderly, *[lambda: None] * 8]
-    events.start()
-    for step in range(400):
-        if step == 200:
-            logs.append(SourceLog())
-        move.change_source()
-        move.run_for(0.05)
-    move.source.up = True
-    for log in logs:
-        move.end_transaction(log)
-        move.write(log, transactional=force)
-    assert not move.acknowledged
-
-    def disturb():
-        """With --force the source goes on. The first leader that seals a partition is killed a moment later."""
-        if force and not move.acknowledged and move.random.random() < 0.05:
-            move.write(move.random.choice(logs), transactional=True)
-        for process in move.cluster.nodes.values():
-            if any(one.copy_state.phase and one.group.serving for one in process.partitions.values()):
-                move.cluster.counts["killed_while_promoting"] += 1
-                move.scheduler.at(move.random.randrange(1, 600_000), lambda process=process: events._kill(process))
-                return
-        move.scheduler.at(5_000, disturb)
-
-    disturb()
-    move.wait(lambda: move.promote(force=force).get("promoted"))
-    events.heal()
-    move.wait(lambda: len(move.acknowledged) == len(move.groups) and not move.cluster.why_not_settled())
-    assert move.cluster.counts["killed_while_promoting"]
-    for number, group in enumerate(move.groups):
-        *copied, new = move.batches(number)
-        assert new == (move.acknowledged[number], NEW[16:])
-        expected = move.source_batches(number)
-        if force and copied and copied[-1] not in expected:
-            marker = copied.pop()[1]
-            assert not read_marker((len(marker) + 4).to_bytes(12, "big") + bytes(4) + marker).commit
-        assert copied == (expected[: len(copied)] if force else expected)
-        for process in move.cluster.nodes.values():
-            partition = process.partitions[group]
-            assert (partition.log_start_offset, partition.last_stable_offset) == (logs[number].start, new[0] + 1)
-            assert move.committed()[number][0] <= new[0]
-    assert force or (len(move.groups) == 3 and move.committed() == [(log.committed, -1) for log in logs])
 
 
 @pytest.mark.parametrize("harm", ["shorter", "grown again", "created again"])
@@ -449,6 +238,7 @@ def test_a_share_group_reads_a_copy_with_gaps(begin):
     move.run_for(0.1)
     move.cluster.nodes[1].crash()  # the node of the bench takes its place
     move.cluster, move.scheduler, move.source.scheduler = bench.cluster, bench.cluster.scheduler, bench.cluster.scheduler
+    bench.cluster.servers["source"] = move.source.accept
     for gap in (2**32, 5, 2**36):
         move.write(move.source.logs[0], gap=gap)
     move.create()

@@ -16,17 +16,11 @@ from broker.mirror.reverting import RevertRequest
 from broker.mirror.service import Mirrors
 from broker.partition.partition import Partition
 from broker.settings.broker import KEEP_DELETED
-from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
-from chronik._kafka.records.batch import HEADER, TRANSACTIONAL_BIT
-from chronik._kafka.records.builder import build_batch
-from chronik._kafka.records.control import Marker, marker_batch
-from chronik._kafka.records.reader import Record, read_batch
-from tests.simulation.test_mirror import TRANSACTIONS, Move, begin  # noqa: F401
-from tests.simulation.test_tasks import SEEDS
+from tests.simulation.mirrors.move import TRANSACTIONS, Move, restored
+from tests.simulation.mirrors.source import GROUP, TOPIC
+from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.events import Events
 from tests.simulation.whole.process import WALL_MS
-from tests.simulation.whole.source import GROUP, TOPIC
 
 
 class Writes:
@@ -135,12 +129,8 @@ class Moved:
             assert self.acknowledged[number].items() <= {record.offset: record.value for record in ours}.items()
 
 
-def restored(base_offset, rest):
-    return base_offset.to_bytes(8) + (len(rest) + 4).to_bytes(4) + bytes(4) + rest
-
-
 @pytest.fixture
-def moved(begin, monkeypatch):  # noqa: F811
+def moved(begin, monkeypatch):
     async def at_once(function, *arguments):
         return function(*arguments)
 

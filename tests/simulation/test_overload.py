@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.test_tasks import SEEDS
-from tests.simulation.test_undelete import Mistakes
+from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.cluster import WholeCluster
+from tests.simulation.whole.mistakes import Mistakes
 from wal.entry import META_GROUP
 
 

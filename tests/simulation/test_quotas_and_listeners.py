@@ -8,7 +8,7 @@ from broker.config import ListenerConfig
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from chronik._kafka.security.quotas import FETCH, PRODUCE, USER
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.test_tasks import SEEDS
+from tests.simulation.seeds import SEEDS
 from tests.simulation.test_tokens import Delegator
 
 

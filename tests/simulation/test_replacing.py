@@ -17,8 +17,9 @@ from broker.settings.broker import BROKER_SETTINGS, MOVE_RATE, REPLACE_AFTER
 from broker.settings.definition import Range
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.test_tasks import SEEDS, Operator
+from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.cluster import TOPICS
+from tests.simulation.whole.operator import Operator
 from tests.simulation.whole.process import Process
 
 AFTER_MS = 4_000

@@ -6,7 +6,8 @@ from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.security.delegation import DelegationToken
 from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.test_tasks import SEEDS, Operator
+from tests.simulation.seeds import SEEDS
+from tests.simulation.whole.operator import Operator
 
 FAR_MS = 2**60
 

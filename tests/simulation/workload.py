@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
     from tests.simulation.node import SimNode
 
-REPLICATION = "replication"
 WRITERS = 2
 RETRY_US = 60_000
 STEP_US = 200_000

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from broker.partition.appending import Appender
@@ -11,9 +10,8 @@ from broker.partition.cleaning.cleaner import LogCleaner
 from broker.partition.partition import Partition
 from broker.partition.transactions import TransactionIndex
 from broker.replicas.agreement import Agreement
+from tests.simulation.mutation import Mutant, Patch
 from wal.segments.rewriting import RewriteJob
-
-Patch = tuple[Any, str, Any]
 
 
 def _deleted_above_the_high_watermark() -> list[Patch]:
@@ -63,14 +61,14 @@ def start_installed_without_state() -> list[Patch]:
     return [(Partition, "install", install)]
 
 
-CLEANING_MUTANTS: dict[str, Callable[[], list[Patch]]] = {
-    "cleaning: records above the high watermark are deleted": _deleted_above_the_high_watermark,
-    "cleaning: a tombstone goes before delete.retention.ms": _tombstone_goes_before_its_time,
-    "cleaning: a tombstone goes before all replicas agree": _tombstone_goes_without_agreement,
-    "cleaning: a replica that may return is not waited for": _removed_replica_is_not_waited_for,
-    "cleaning: a producer's last sequence is forgotten": lambda: _planned(producers={}),
-    "cleaning: aborted records replace committed ones": lambda: _planned(aborted=()),
-    "cleaning: open transactions are compacted": _open_transactions_are_compacted,
-    "cleaning: a start is installed without its state": start_installed_without_state,
-    "cleaning: a new segment is used before its fsync": lambda: [(RewriteJob, "_sync", lambda job, made: None)],
+CLEANING_MUTANTS = {
+    "cleaning: records above the high watermark are deleted": Mutant(_deleted_above_the_high_watermark),
+    "cleaning: a tombstone goes before delete.retention.ms": Mutant(_tombstone_goes_before_its_time),
+    "cleaning: a tombstone goes before all replicas agree": Mutant(_tombstone_goes_without_agreement),
+    "cleaning: a replica that may return is not waited for": Mutant(_removed_replica_is_not_waited_for),
+    "cleaning: a producer's last sequence is forgotten": Mutant(lambda: _planned(producers={})),
+    "cleaning: aborted records replace committed ones": Mutant(lambda: _planned(aborted=())),
+    "cleaning: open transactions are compacted": Mutant(_open_transactions_are_compacted),
+    "cleaning: a start is installed without its state": Mutant(start_installed_without_state),
+    "cleaning: a new segment is used before its fsync": Mutant(lambda: [(RewriteJob, "_sync", lambda job, made: None)]),
 }

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
     from tests.simulation.node import SimNode
 
-CLEANING = "cleaning"
 AUDIT_US = 300_000
 
 

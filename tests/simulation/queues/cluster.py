@@ -13,7 +13,6 @@ from tests.simulation.queues.wire import Wire, group_settings
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, WholeCluster
 
-QUEUES = "queues"
 BROKERS = {
     "offsets.topic.num.partitions": "1",
     "group.share.record.lock.duration.ms": str(LOCK_MS),
@@ -61,7 +60,7 @@ class QueueCluster(WholeCluster):
 
     def _heal(self):
         self.healing = True
-        return super()._heal()
+        super()._heal()
 
     def _unfinished(self, group):
         """Every replica must end with nothing but the end offset."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.partition.shares import Change, ShareLog
 from broker.shares.ledger import Ledger
-from chronik._kafka.errors import ErrorCode
+from tests.simulation.mutation import Mutant
 
 
 def _confirmed_without_a_write():
@@ -26,7 +26,7 @@ def _locks_end_early():
 
 
 QUEUE_MUTANTS = {
-    "queues: an acknowledgement is confirmed before it is written": _confirmed_without_a_write,
-    "queues: unfinished records are not stored": _holes_count_as_finished,
-    "queues: locks end early": _locks_end_early,
+    "queues: an acknowledgement is confirmed before it is written": Mutant(_confirmed_without_a_write),
+    "queues: unfinished records are not stored": Mutant(_holes_count_as_finished),
+    "queues: locks end early": Mutant(_locks_end_early),
 }

@@ -17,12 +17,12 @@ from tests.simulation.scheduler import SECOND_US, Scheduler
 from tests.simulation.whole.clients import Administrator, Producer
 from tests.simulation.whole.disks import DiskFaults
 from tests.simulation.whole.events import Events
+from tests.simulation.whole.loop import Servers
 from tests.simulation.whole.process import Process
 from tests.simulation.whole.transport import NodeNetwork
 from tests.simulation.workload import decode_values
 from wal.entry import META_GROUP, GroupId
 
-WHOLE = "cluster"
 HEAL_US = 90 * SECOND_US
 STEP_US = 200_000
 TOPICS = ("moved", "remade", "both")
@@ -91,6 +91,7 @@ class WholeCluster:
         self.late = count if count > 3 and self.random.random() < 0.5 else 0
         self.network = NodeNetwork(self.scheduler, self.counts)
         self.touched: set[int] = set()
+        self.servers: Servers = {}
         self.nodes: dict[int, Process] = {node: Process(self, node) for node in range(1, count + 1)}
         self.network.nodes = self.nodes  # type: ignore[assignment]
         self.victim = 0
@@ -102,8 +103,8 @@ class WholeCluster:
         self.pace_us = self.random.choice((50_000, 400_000, 1_000_000))  # slow disks leave old checkpoints
         self._producers = 0
 
-    def run(self, event_seconds: float = 25.0) -> int:
-        """Run everything. Returns the simulated ms that healing took. Raises Broken."""
+    def run(self, event_seconds: float = 25.0) -> None:
+        """Run everything. Raises Broken."""
         scheduler = self.scheduler
         scheduler.after_event = self.invariants.after_event
         try:
@@ -124,10 +125,9 @@ class WholeCluster:
             scheduler.run_until(int(event_seconds * SECOND_US))
             disks.heal()
             events.heal()
-            healed_ms = self._heal()
+            self._heal()
             self.counts["compactions"] += sum(process.member.cleaning.passes for process in self.nodes.values() if process.up)
             self.check_records()
-            return healed_ms
         finally:
             for process in self.nodes.values():
                 process.clock.alive = False  # their remaining callbacks do nothing
@@ -137,7 +137,7 @@ class WholeCluster:
         self.counts["joined_late"] += 1
         self.nodes[late].start()
 
-    def _heal(self) -> int:
+    def _heal(self) -> None:
         """Wait until every producer has another acknowledged batch and has paused, and until all replicas are as `__meta` assigns them."""
         start_us, trouble = self.scheduler.now_us, "nothing"
         wanted: dict[Producer, int] = {}
@@ -153,7 +153,6 @@ class WholeCluster:
                 producer.paused = producer.batches >= batches
             busy = [producer.history.name for producer in wanted if not producer.idle]
             trouble = f"producers of {busy} wait" if busy else self.why_not_settled()
-        return (self.scheduler.now_us - start_us) // 1000
 
     # -- facts ----------------------------------------------------------------------------------------------------
 

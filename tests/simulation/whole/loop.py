@@ -17,6 +17,9 @@ from tests.simulation.world import SimClock
 if TYPE_CHECKING:
     from tests.simulation.scheduler import Scheduler
 
+Servers = dict[str, Callable[[SimClock, Any], Any]]
+"""Servers outside the cluster, by host name. Each accepts (clock, protocol), and returns (transport, protocol)."""
+
 
 class ProcessClock(SimClock):
     """The clock of a process with an event loop, which is the running loop of all its callbacks. `ran` is called after each callback.
@@ -24,9 +27,9 @@ class ProcessClock(SimClock):
     `turn_us` above 0 is a slow CPU: callbacks wait for the next turn of the loop, which takes about this time, and longer with more callbacks.
     """
 
-    def __init__(self, scheduler: Scheduler, origin_ms: int, ran: Callable[[], None]) -> None:
+    def __init__(self, scheduler: Scheduler, origin_ms: int, ran: Callable[[], None], servers: Servers) -> None:
         super().__init__(scheduler, origin_ms)
-        self.loop = SimLoop(scheduler, self)
+        self.loop = SimLoop(scheduler, self, servers)
         self._ran = ran
         self.turn_us = 0
         self._next_turn: list[Callable[[], object]] = []
@@ -64,9 +67,10 @@ class ProcessClock(SimClock):
 class SimLoop(asyncio.AbstractEventLoop):
     """`unexpected`: the first unhandled exception."""
 
-    def __init__(self, scheduler: Scheduler, clock: ProcessClock) -> None:
+    def __init__(self, scheduler: Scheduler, clock: ProcessClock, servers: Servers) -> None:
         self._scheduler = scheduler
         self._clock = clock
+        self._servers = servers
         self.unexpected: BaseException | None = None
 
     def time(self) -> float:
@@ -119,8 +123,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         if self._clock.alive and error is not None and self.unexpected is None:
             self.unexpected = error
 
-    async def create_connection(self, *_: Any, **__: Any) -> Any:
-        raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens here")
+    async def create_connection(self, factory: Callable[[], Any], host: str, *_: Any, **__: Any) -> Any:
+        if host not in self._servers:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens here")
+        return self._servers[host](self._clock, factory())
 
     async def create_server(self, *_: Any, **__: Any) -> Any:
         """Stands in for the Kafka port, which no client uses."""

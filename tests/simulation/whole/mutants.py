@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from broker.replicas import group_views
 from broker.replicas.table import Replicas
 from raft.group import RaftGroup
-
-Patch = tuple[Any, str, Any]
+from tests.simulation.mutation import Mutant, Patch
 
 
 def _replicas_from_old_metadata() -> list[Patch]:
@@ -27,7 +25,7 @@ def _dead_replica_counts_as_caught_up() -> list[Patch]:
     return [(RaftGroup, "answers", lambda group, replica: True), (group_views, "alive_nodes", lambda driver: frozenset(range(1, 10)))]
 
 
-NODE_MUTANTS: dict[str, Callable[[], list[Patch]]] = {
-    "nodes: replicas are made from metadata that may be old": _replicas_from_old_metadata,
-    "nodes: a dead replica counts as caught up": _dead_replica_counts_as_caught_up,
+NODE_MUTANTS = {
+    "nodes: replicas are made from metadata that may be old": Mutant(_replicas_from_old_metadata),
+    "nodes: a dead replica counts as caught up": Mutant(_dead_replica_counts_as_caught_up),
 }

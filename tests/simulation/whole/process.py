@@ -103,7 +103,7 @@ class Process:
         self.configure: Callable[[NodeConfig], NodeConfig] = lambda config: config
         self.files = SimFileSystem(Random(self.random.getrandbits(32)))
         self.node: Node | None = None
-        self.clock = ProcessClock(cluster.scheduler, 0, self._ran)
+        self.clock = ProcessClock(cluster.scheduler, 0, self._ran, cluster.servers)
         self.clock.alive = False
         self.transport: SimTransport | None = None
         self.disk: MachineDisk | None = None
@@ -157,7 +157,7 @@ class Process:
             return
         self.mend_disk()
         scheduler = self.cluster.scheduler
-        self.clock = ProcessClock(scheduler, self.random.randrange(1, 1_000_000), self._ran)
+        self.clock = ProcessClock(scheduler, self.random.randrange(1, 1_000_000), self._ran, self.cluster.servers)
         self.clock.run(self._begin)
 
     def _begin(self) -> None:
