@@ -24,6 +24,7 @@ from broker.partition.appending import Appender
 from broker.partition.partition import Partition
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionGate
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.simulation.mutation import Mutant, Patch
 from wal.entry import GroupId
 

@@ -16,6 +16,12 @@ from broker.mirror.reverting import RevertRequest
 from broker.mirror.service import Mirrors
 from broker.partition.partition import Partition
 from broker.settings.broker import KEEP_DELETED
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import find_coordinator, init_producer_id, offset_commit, produce
+from chronik._kafka.records.batch import HEADER, TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker, marker_batch
+from chronik._kafka.records.reader import Record, read_batch
 from tests.simulation.mirrors.move import TRANSACTIONS, Move, restored
 from tests.simulation.mirrors.source import GROUP, TOPIC
 from tests.simulation.seeds import SEEDS

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from broker.partition.shares import Change, ShareLog
 from broker.shares.ledger import Ledger
+from chronik._kafka.errors import ErrorCode
 from tests.simulation.mutation import Mutant
 
 
