@@ -148,7 +148,8 @@ class Replicas:
             before = old.topics_by_id.get(topic_id)
             if before is topic:
                 continue
-            if before is None or before.configs != topic.configs or before.origin != topic.origin:
+            has_grown = before is not None and len(before.partitions) != len(topic.partitions)  # recovery may have opened the new ones already
+            if before is None or has_grown or before.configs != topic.configs or before.origin != topic.origin:
                 self._configure(topic)
             if self._current:
                 self._incomplete[topic_id] = (0, self._incomplete.get(topic_id, (0, ""))[1])

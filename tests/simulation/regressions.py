@@ -25,4 +25,6 @@ COORDINATORS = {
 
 CLUSTER = {25012: "a false alarm: a delayed call reached the next process of its node"}
 
-REGRESSIONS = {"replication": REPLICATION, "coordinators": COORDINATORS, "cluster": CLUSTER}
+MIRRORS = {76: "an added partition had default settings after a restart from an older checkpoint, and accepted clients' writes"}
+
+REGRESSIONS = {"replication": REPLICATION, "coordinators": COORDINATORS, "cluster": CLUSTER, "mirrors": MIRRORS}
