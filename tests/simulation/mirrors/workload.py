@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+from broker.partition.copy_state import PROMOTED
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import CONTROL_BIT, HEADER, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
@@ -27,7 +28,10 @@ NEW = bytes(build_batch([Record(0, WALL_MS, b"new", b"new")], producer=(PRODUCER
 
 
 def aborted_in(batches):
-    """(producer id, first offset, offset of the marker) of each aborted transaction. Only one producer uses transactions."""
+    """(producer id, first offset, offset of the marker) of each aborted transaction. Only one producer uses transactions.
+
+    Raises Broken if the last one has no marker: consumers would wait for it, or read its records as committed.
+    """
     aborted = []
     first_offset = None
     for offset, rest in batches:
@@ -39,6 +43,8 @@ def aborted_in(batches):
             first_offset = None
         elif attributes & TRANSACTIONAL_BIT and first_offset is None:
             first_offset = offset
+    if first_offset is not None:
+        raise Broken(f"TransactionWithoutEnd: the one that begins at offset {first_offset} has no marker")
     return aborted
 
 
@@ -56,14 +62,13 @@ class CopiedEnds(Invariant):
 
 
 class Mirroring(Move):
-    """`acknowledged`: the offset of NEW, by partition. `promoting`: the operator has asked for a promotion."""
+    """`acknowledged`: the offset of NEW, by partition."""
 
     def __init__(self, seed):
         super().__init__(seed, 3, (0, 2**32 + 5), {})
         self.counts = self.cluster.counts
         self.force = seed % 2 == 1
         self.acknowledged = {}
-        self.promoting = False
         self.copied = CopiedEnds(self.cluster)
         self.cluster.invariants.all.append(self.copied)
         self.events = events = Events(self.cluster)
@@ -129,17 +134,18 @@ class Mirroring(Move):
 
     def _keep_producing(self):
         """A producer that was moved too early sends NEW to every replica, again and again."""
-        for number, group in enumerate(self.groups):
+        for group in self.groups:
             for process in self.cluster.nodes.values():
                 if process.serving and (partition := process.partitions.get(group)):
-                    process.clock.run(partial(partition.append, memoryview(bytearray(NEW)), -1, partial(self._answered, number)))
+                    process.clock.run(partial(partition.append, memoryview(bytearray(NEW)), -1, partial(self._answered, partition)))
         self.scheduler.at(200_000, self._keep_producing)
 
-    def _answered(self, number, result):
+    def _answered(self, partition, result):
+        number = partition.index
         if result.error != ErrorCode.NONE:
             return
         self.scheduler.trace(f"ack {number} {result.base_offset}")
-        if not self.promoting:
+        if partition.copy_state.phase != PROMOTED:
             raise Broken(f"WrittenBeforePromotion: partition {number} has accepted a client's batch at offset {result.base_offset}")
         known = self.acknowledged.setdefault(number, result.base_offset)
         if known != result.base_offset:
@@ -152,7 +158,6 @@ class Mirroring(Move):
             self.end_transaction(log)
         late = self.random.choice(logs)
         self.write(late, transactional=True)
-        self.promoting = True
         self.wait(self._refuses_open_transaction)
         self.end_transaction(late)
         self.wait_for_copy()
@@ -172,7 +177,6 @@ class Mirroring(Move):
         for log in self.source.logs:
             self.write(log, transactional=True)
         self.wait_for_copy()
-        self.promoting = True
         self._keep_the_source_busy()
         self._kill_the_first_to_seal()
         self.wait(lambda: self.promote(force=True).get("promoted"))
