@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from broker.version import running
 from tests.examples import examples
 
-pytest_plugins = ["chronik.pytest_plugin"]
+pytest_plugins = ["chronik.pytest_plugin", "tests.overhead"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 SLOW = (
