@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from broker.security.acls import OPERATIONS as POSSIBLE
 from broker.security.acls import AclKey, Rights, Rules, select
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+from tests.examples import examples
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "*"])
 RESOURCES = st.sampled_from([Resource.TOPIC, Resource.GROUP])
@@ -72,7 +73,7 @@ def expected(acls: Iterable[Acl], user: str, host: str, operation: Operation, re
     return any(acl.permission == Permission.ALLOW and acl.operation in {operation, Operation.ALL} | implied for acl in own)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500), deadline=None)
 @given(ACLS, RESOURCES, NAMES, OPERATIONS, st.booleans())
 def test_decisions_equal_those_of_the_model(acls: list[Acl], resource: Resource, name: str, operation: Operation, is_open: bool) -> None:
     rules = Rules(by_resource(acls), is_open=is_open)
@@ -84,7 +85,7 @@ def test_decisions_equal_those_of_the_model(acls: list[Acl], resource: Resource,
         assert rights.operations(resource, name) == sum(1 << one for one in POSSIBLE[resource] if rights.may(one, resource, name))
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500), deadline=None)
 @given(ACLS, OPERATIONS)
 def test_a_right_somewhere_is_found_exactly_if_there_is_a_name_that_it_allows(acls: list[Acl], operation: Operation) -> None:
     """Apart from two simplifications of Kafka: implied operations do not count, and wide rights beat narrow denials."""
@@ -96,7 +97,7 @@ def test_a_right_somewhere_is_found_exactly_if_there_is_a_name_that_it_allows(ac
     assert rights.may_somewhere(operation, Resource.TOPIC) is anywhere
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500), deadline=None)
 @given(
     ACLS,
     st.builds(

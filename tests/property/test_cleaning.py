@@ -26,6 +26,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, markers_of, read_marker
 from chronik._kafka.records.reader import Record, read_batch
 from raft.api import Proposal
+from tests.examples import examples
 from tests.unit.partition.fakes import Replica
 from wal.entry import Buffer, Entry, EntryKind
 
@@ -249,7 +250,7 @@ def without_times(producers: dict[int, ProducerEntry]) -> dict[int, ProducerEntr
     }
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=examples(50), deadline=None)
 @given(st.lists(step, min_size=25, max_size=60), st.sampled_from((1, 300, 1 << 20)), st.booleans())
 def test_cleaned_logs_agree_with_the_model(steps: list[tuple[str, int, object, object]], max_bytes: int, on_disk: bool) -> None:
     history = run(steps)
@@ -279,7 +280,7 @@ def test_cleaned_logs_agree_with_the_model(steps: list[tuple[str, int, object, o
         check_log(history)
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=examples(50), deadline=None)
 @given(st.lists(step, min_size=25, max_size=60), st.floats(0.2, 1), st.floats(0, 1), st.booleans())
 def test_replica_that_reads_from_two_others(steps: list[tuple[str, int, object, object]], joins: float, reads: float, swapped: bool) -> None:
     """Two replicas compact their logs independently. A third one joins in the middle, gets the first entries from one of them, and the rest in the

@@ -19,6 +19,7 @@ from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.records import GroupKey, decode_group, decode_key
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import read_batches
+from tests.examples import examples
 from tests.strict import strict_coordinators
 from tests.unit.coordinator.support import Answer, Groups
 
@@ -196,7 +197,7 @@ ACTIONS = [0] * 20 + [1] * 10 + [2] * 2 + [4] * 8 + [5] * 4 + [6] * 2 + [7, 8, 9
 STEPS = 250
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30), deadline=None)
 @given(st.integers(0, 2**32))
 def test_random_clients_and_failovers(seed: int) -> None:
     """Long random runs, each from one seed: the rare errors need several events in a row."""

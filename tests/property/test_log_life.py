@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.examples import examples
 from tests.memory_filesystem import Keep
 from tests.property.log_life import CONFIG, HOUR, TRANSACTIONAL, Life, Replica
 from tests.simulation.files import SimFileSystem
@@ -44,7 +45,7 @@ cuts = st.none() | st.tuples(replicas, st.integers(0, 60), st.sampled_from(("non
 
 
 @pytest.mark.timeout(900)
-@settings(max_examples=int(os.environ.get("CHRONIK_LOG_HISTORIES", "15")), deadline=None)
+@settings(max_examples=int(os.environ.get("CHRONIK_LOG_HISTORIES", examples(15))), deadline=None)
 @given(st.lists(st.tuples(produce, other, other, cuts), min_size=8, max_size=25))
 def test_replicas_agree_with_the_model(rounds: list[Any]) -> None:
     life = Life([SimFileSystem(Random(at)) for at in (0, 1)])

@@ -19,6 +19,7 @@ import broker.handlers
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.protocol.message import Message
+from tests.examples import examples
 from tests.unit.handlers.fakes import Client, World, batch, decode_answer
 from tools.codec.schema import snake
 
@@ -159,7 +160,7 @@ def test_huge_number_at_every_position(key: int, data: st.DataObject) -> None:
     settle(world, client)
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(st.sampled_from(SYNC), st.data())
 async def test_memory_is_in_proportion_to_the_frame(key: int, data: st.DataObject) -> None:
     world = make_world()

@@ -16,6 +16,7 @@ from broker.metadata.planning.assignment import BrokerLoad, place
 from broker.metadata.records import CredentialChanged, PartitionMove, decode_records, encode_records
 from chronik._kafka.security.acls import Acl, AclFilter
 from chronik._kafka.security.credentials import SHA_256, SHA_512, Credential
+from tests.examples import examples
 from tests.unit.metadata.support import Replica, topic_id
 
 NAMES = st.sampled_from(["a", "b", "c.d", "c_d", "__consumer_offsets", "!"])
@@ -94,7 +95,7 @@ def operations() -> st.SearchStrategy[o.Operation]:
     )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.lists(operations(), max_size=4), max_size=8), st.data())
 def test_snapshot_plus_rest_equals_a_full_replay(batches: list[list[o.Operation]], data: st.DataObject) -> None:
     leader = Replica()
@@ -133,7 +134,7 @@ def _installed(index: int, snapshot: bytes) -> MetadataMachine:
     return machine
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.lists(st.lists(operations(), max_size=3), max_size=5))
 def test_record_round_trip(batches: list[list[o.Operation]]) -> None:
     leader = Replica()
@@ -154,7 +155,7 @@ def cluster(racks: list[str | None]) -> dict[int, BrokerImage]:
     return {n: BrokerImage(n, "h", 1, "a", rack=rack) for n, rack in enumerate(racks, 1)}
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.integers(1, 9), st.integers(1, 40), st.integers(1, 5), st.binary(min_size=16, max_size=16))
 def test_placement_without_racks_is_balanced(brokers: int, count: int, factor: int, topic: bytes) -> None:
     factor = min(factor, brokers)
@@ -167,7 +168,7 @@ def test_placement_without_racks_is_balanced(brokers: int, count: int, factor: i
     assert max(replicas.values()) - min(replicas[b] for b in range(1, brokers + 1)) <= 1
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.integers(2, 4), st.integers(1, 3), st.integers(1, 40), st.integers(1, 5), st.binary(min_size=16, max_size=16))
 def test_placement_with_racks(racks: int, per_rack: int, count: int, factor: int, topic: bytes) -> None:
     brokers = cluster([f"rack{n % racks}" for n in range(racks * per_rack)])
@@ -181,7 +182,7 @@ def test_placement_with_racks(racks: int, per_rack: int, count: int, factor: int
     assert max(replicas_of.values()) - min(replicas_of[b] for b in brokers) <= 2
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.integers(1, 6), st.lists(st.binary(min_size=16, max_size=16), min_size=1, max_size=60))
 def test_small_topics_are_spread_over_the_brokers(brokers: int, topics: list[bytes]) -> None:
     load = BrokerLoad()
@@ -193,7 +194,7 @@ def test_small_topics_are_spread_over_the_brokers(brokers: int, topics: list[byt
     assert max(load.replicas.get(b, 0) for b in images) - min(load.replicas.get(b, 0) for b in images) <= 2
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.integers(2, 6), st.integers(1, 20), st.sets(st.integers(1, 6)), st.binary(min_size=16, max_size=16))
 def test_brokers_that_are_down_do_not_lead(brokers: int, count: int, down: set[int], topic: bytes) -> None:
     images = cluster([None] * brokers)
@@ -202,7 +203,7 @@ def test_brokers_that_are_down_do_not_lead(brokers: int, count: int, down: set[i
         assert not {p[0] for p in placed} & down
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.integers(1, 6), st.integers(1, 12), st.integers(1, 12), st.binary(min_size=16, max_size=16))
 def test_added_partitions_continue_the_placement(brokers: int, first: int, added: int, topic: bytes) -> None:
     images = cluster([None] * brokers)

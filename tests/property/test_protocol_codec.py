@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import random
 import struct
 import tracemalloc
@@ -14,9 +13,11 @@ from hypothesis import strategies as st
 
 from chronik._kafka.protocol.api_table import SERVED
 from chronik._kafka.protocol.errors import ProtocolError
+from tests.examples import some
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
+    cached_by_name,
     case_name,
     cases,
     default_value,
@@ -31,7 +32,7 @@ from tests.unit.protocol.oracles import (
 from tools.codec import kafka_json
 
 ALL = cases([*SERVED, *NEXT_KEYS, *KIO_KEYS])
-SERVED_CASES = cases(SERVED)
+SERVED_CASES = some(cases(SERVED))
 FROM_KAFKA = {schema.name: schema.versions for schema in kafka_json.messages()}
 DEADLINE = settings(deadline=None)
 
@@ -51,7 +52,7 @@ def test_round_trip(case, source):
         assert kafka_decode(schema, of, encoded, version) == tree
 
 
-@functools.cache
+@cached_by_name
 def sample(schema, version) -> bytes:
     """Return an encoding of at most a few hundred bytes with non-empty fields."""
     of = layout(schema, version)
@@ -167,7 +168,7 @@ def smallest_scalar(field):
 def test_memory_is_in_proportion_to_the_request():
     """With correct counts and as many elements as fit."""
     newest = {schema.name: (schema, version) for schema, version in ALL if schema.name.endswith("Request")}
-    for schema, version in newest.values():
+    for schema, version in some(list(newest.values())):
         of = layout(schema, version)
         for tree in with_long_arrays(of, 1000):
             data = to_ours(schema, of, tree).encode(version)

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft.core.core import Role
+from tests.examples import examples
 from tests.unit.raft.core.cluster import Broken, Cluster
 
 Move = tuple[int, int, int]
@@ -188,7 +189,7 @@ def random_moves(seed: int, count: int) -> list[Move]:
 
 
 MOVES = st.lists(st.tuples(st.integers(0, 999), st.integers(0, 255), st.integers(0, 255)), min_size=20, max_size=150)
-SETTINGS = settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
+SETTINGS = settings(max_examples=examples(60), deadline=None, suppress_health_check=list(HealthCheck))
 
 
 @SETTINGS
@@ -207,7 +208,7 @@ def test_five_replicas_with_changing_members_keep_every_invariant(moves: list[Mo
     make_progress(cluster)
 
 
-@pytest.mark.parametrize("first", range(0, 60, 10))
+@pytest.mark.parametrize("first", range(0, examples(60), 10))
 def test_long_schedules_with_every_kind_of_move(first: int) -> None:
     """A failure names its seed: `random_moves(seed, 700)` reproduces it."""
     counts: Counter[str] = Counter()

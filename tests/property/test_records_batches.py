@@ -14,6 +14,7 @@ from chronik._kafka.records import contents
 from chronik._kafka.records.batch import HEADER_BYTES, check_batches, max_timestamp, stamp, stored_batches
 from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.reader import Record, RecordError, read_batch, read_batches
+from tests.examples import examples
 from tests.unit.partition.preparation import prepared
 
 LIMIT = 1 << 20
@@ -22,7 +23,7 @@ record = st.builds(Record, st.just(0), st.integers(0, 1 << 45), field, field, st
 batch = st.builds(build_batch, st.lists(record, min_size=1, max_size=8), st.integers(0, 4))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(batch, min_size=1, max_size=4), st.integers(0, 1 << 50), st.integers(0, 4))
 def test_batch_round_trip_with_recompression(batches: list[bytearray], base_offset: int, codec: int) -> None:
     records = memoryview(bytearray(b"".join(batches)))
@@ -39,7 +40,7 @@ def test_batch_round_trip_with_recompression(batches: list[bytearray], base_offs
     assert max_timestamp((packed,)) == max(r.timestamp for r in before)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.data())
 def test_damaged_batches_raise_kafka_error_or_are_harmless(data: st.DataObject) -> None:
     records = data.draw(batch)

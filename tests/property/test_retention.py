@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from broker.partition.config import TopicConfig
 from broker.replicas.retention import ROUND_MS, Retention
 from chronik._kafka.records.reader import read_batches
+from tests.examples import examples
 from tests.unit.replicas.test_cleaning import GROUP, Node
 from tests.unit.wal.helpers import settle
 
@@ -94,7 +95,7 @@ class History:
 
 
 @pytest.mark.parametrize(("retention_bytes", "retention_ms"), [(UNLIMITED, HOUR), (UNLIMITED, 1), (30_000, HOUR)])
-@settings(max_examples=80)
+@settings(max_examples=examples(80))
 @given(steps=st.lists(step, min_size=4, max_size=20))
 def test_retention_keeps_what_it_must_and_survives_crashes(retention_bytes: int, retention_ms: int, steps: list[tuple[str, int]]) -> None:
     history = History(TopicConfig(segment_bytes=1_500, retention_bytes=retention_bytes, retention_ms=retention_ms))

@@ -10,6 +10,7 @@ from broker.metadata.operations.operations import BeginMoves, CancelTask, Confir
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import DECOMMISSION, DONE, FAILED, REBALANCE, REPLACE, RESTART, RUNNING, progress_of
 from chronik._kafka.errors import ErrorCode
+from tests.examples import examples
 from tests.unit.metadata.support import Replica
 from tests.unit.metadata.test_tasks import TOPIC, cluster, register, settle
 
@@ -46,7 +47,7 @@ def act(replica: Replica, action: str, number: int, step: int) -> None:
             replica.run(EndTask(task.task_id, DONE if action == "end" else FAILED, step))
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(st.lists(st.tuples(st.sampled_from(ACTIONS), st.integers(0, 4)), max_size=25))
 def test_tasks_are_the_same_on_every_node(actions: list[tuple[str, int]]) -> None:
     replica = cluster()

@@ -13,8 +13,9 @@ from chronik._kafka.client.values.path import expand_path, read_path
 from chronik._kafka.client.values.secret import read_secret, read_token
 from chronik._kafka.client.values.size import read_size
 from chronik._kafka.client.values.text import decode_text, read_text_file
+from tests.examples import examples
 
-seeded = settings(derandomize=True, max_examples=60)
+seeded = settings(derandomize=True, max_examples=examples(60))
 wrappers = st.sampled_from(["{}", " {} ", "{}\r", "{}\r\n", '"{}"', "'{}'\r", "\ufeff{}", "{}\u00a0"])
 hosts = st.sampled_from(["a", "node-1.example.com", "kafka_1", "b\u00fcro.example."]) | st.ip_addresses().map(str)
 addresses = st.builds(Address, hosts, st.integers(0, 65_535), st.just(""))

@@ -10,6 +10,7 @@ import pytest
 from crc32c import crc32c
 
 from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
+from tests.examples import examples
 from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
 from wal.api import AppliedState
@@ -313,7 +314,7 @@ def test_damage_anywhere_is_noticed_or_harmless(sealed: Sealed, harm: Harm, reco
     random = Random(recoveries)
     paths = [path for path in fs.paths() if fs.size(path) and "/raft_" not in path and not path.endswith("lock")]
     noticed = 0
-    for path in paths * 8:
+    for path in paths * examples(8):
         trial = fs.clone()
         harm(trial, path, random, sealed.earlier)
         noticed += noticed_or_harmless(trial, sealed.known, f"{harm.__name__} in {path}")

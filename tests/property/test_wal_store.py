@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from chronik._base.errors import TemporaryError
+from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
@@ -486,12 +487,12 @@ def run_schedule(seed: int, steps: int, weights: Sequence[float] = USUAL, size_m
     return machine
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(examples(40)))
 def test_any_schedule_keeps_what_was_flushed(seed: int) -> None:
     run_schedule(seed, 150)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(examples(20)))
 def test_any_schedule_keeps_and_finally_flushes_entries_larger_than_a_journal_file(seed):
     machine = run_schedule(seed, 150, size_max=SETTINGS.entry_bytes_max)
     machine.disk(None)
@@ -535,5 +536,5 @@ def test_any_schedule_keeps_a_log_of_many_segments(monkeypatch: pytest.MonkeyPat
 
 TestWal = WalMachine.TestCase
 TestWal.settings = settings(
-    max_examples=12, stateful_step_count=25, deadline=None, phases=(Phase.generate, Phase.shrink), suppress_health_check=list(HealthCheck)
+    max_examples=examples(12), stateful_step_count=25, deadline=None, phases=(Phase.generate, Phase.shrink), suppress_health_check=list(HealthCheck)
 )

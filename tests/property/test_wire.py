@@ -15,6 +15,7 @@ from raft import wire
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
 from raft.wire import Batch, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
+from tests.examples import examples
 from wal.entry import RANGE_BYTES, Entry, EntryKind, GroupId, group_id
 
 number = st.integers(0, 2**63 - 1)
@@ -77,7 +78,7 @@ def plain(batch: Batch) -> object:
     return heads, batch.beat, batch.news, batch.echo
 
 
-@settings(deadline=None, max_examples=150)
+@settings(deadline=None, max_examples=examples(150))
 @given(envelope, batches)
 def test_round_trip(who: NodeIdentity, batch: Batch) -> None:
     data = b"".join(encode_batch(who, batch, None))
@@ -91,7 +92,7 @@ def test_round_trip(who: NodeIdentity, batch: Batch) -> None:
             assert all(isinstance(chunk, memoryview) and chunk.obj is data for chunk in entry.chunks), "payloads are slices of what was received"
 
 
-@settings(deadline=None, max_examples=100)
+@settings(deadline=None, max_examples=examples(100))
 @given(envelope, batches)
 def test_format_is_valid_protobuf(who: NodeIdentity, batch: Batch) -> None:
     official = pb.RaftBatch.FromString(b"".join(encode_batch(who, batch, None)))
@@ -106,7 +107,7 @@ def official_batch(batch: Batch | None = None) -> pb.RaftBatch:
     return pb.RaftBatch.FromString(b"".join(encode_batch(NodeIdentity(bytes(16), 1, 1), batch or Batch(), None)))
 
 
-@settings(deadline=None, max_examples=60)
+@settings(deadline=None, max_examples=examples(60))
 @given(batches, st.binary(max_size=40), st.integers(16, 5000))
 def test_unknown_fields_and_another_order_are_accepted(batch: Batch, content: bytes, number_of_field: int) -> None:
     data = b"".join(encode_batch(NodeIdentity(bytes(16), 1, 1), batch, None))
@@ -115,7 +116,7 @@ def test_unknown_fields_and_another_order_are_accepted(batch: Batch, content: by
         assert plain(decode_batch(memoryview(mixed))[1]) == plain(batch)
 
 
-@settings(deadline=None, max_examples=300)
+@settings(deadline=None, max_examples=examples(300))
 @given(st.binary(max_size=400))
 def test_arbitrary_bytes_decode_or_raise_wire_error(data: bytes) -> None:
     try:
@@ -124,7 +125,7 @@ def test_arbitrary_bytes_decode_or_raise_wire_error(data: bytes) -> None:
         pass
 
 
-@settings(deadline=None, max_examples=200)
+@settings(deadline=None, max_examples=examples(200))
 @given(batches, st.integers(0, 2**32), st.data())
 def test_damaged_message_is_refused_or_unchanged(batch: Batch, seed: int, data: st.DataObject) -> None:
     """One flipped bit, or a cut, changes no message silently: each byte is under a checksum, or says where the others are."""
@@ -142,7 +143,7 @@ def test_damaged_message_is_refused_or_unchanged(batch: Batch, seed: int, data: 
     assert (found, plain(decoded)) == (who, plain(batch))
 
 
-@settings(deadline=None, max_examples=200)
+@settings(deadline=None, max_examples=examples(200))
 @given(st.binary(max_size=400), st.binary(max_size=200), st.binary(max_size=200), st.binary(max_size=200))
 def test_arbitrary_tables_with_a_valid_checksum(messages_table: bytes, entries: bytes, news_table: bytes, payload: bytes) -> None:
     """What a hostile peer can do: the checksum of the headers is no secret."""

@@ -87,12 +87,16 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
         for node in ast.parse((ROOT / f"{module}.py").read_text("utf-8")).body:
             if isinstance(node, ast.ClassDef) and not node.bases:
                 native.add((module.replace("/", "."), node.name))
+    modules = {module for module, _ in native}
     found = []
     for path in hand_written():
         name = path.relative_to(ROOT).with_suffix("").as_posix()
         if name in compiled or name.startswith("tests/"):
             continue
-        tree = ast.parse(path.read_text("utf-8"))
+        text = path.read_text("utf-8")
+        if not any(f"from {module} import" in text for module in modules) or not re.search(r"class \w+\(", text):
+            continue
+        tree = ast.parse(text)
         imported = {
             alias.asname or alias.name: (node.module, alias.name) for node in tree.body if isinstance(node, ast.ImportFrom) for alias in node.names
         }

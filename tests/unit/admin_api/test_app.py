@@ -6,6 +6,7 @@ import errno
 import json
 import re
 import socket
+from functools import cache
 from types import SimpleNamespace
 
 import httpx
@@ -124,8 +125,30 @@ LOCAL = ("127.0.0.1", 5000)
 REMOTE = ("10.0.0.7", 5000)
 
 
+class Forwarder:
+    """Stands for `target`, which each test replaces."""
+
+    def __init__(self, target):
+        self.target = target
+
+    def __getattr__(self, name):
+        found = getattr(self.target, name)
+        if not callable(found):
+            return found
+        return lambda *arguments, **keywords: getattr(self.target, name)(*arguments, **keywords)  # a route may keep it
+
+
+@cache
+def shared_app(config):
+    """FastAPI takes half a second to build the routes."""
+    view, operations = Forwarder(FakeView()), Forwarder(FakeOperations())
+    return create_app(view, operations, FakeTasks(), FakeDiagnostics(), config), view, operations
+
+
 def client_of(view, operations=None, peer=LOCAL, base_url="http://localhost:8080", **config):
-    app = create_app(view, operations or FakeOperations(), FakeTasks(), FakeDiagnostics(), AdminConfig("127.0.0.1", 0, **config))
+    app, app_view, app_operations = shared_app(AdminConfig("127.0.0.1", 0, **config))
+    app_view.target = view
+    app_operations.target = operations or FakeOperations()
     return httpx.AsyncClient(transport=httpx.ASGITransport(app=app, raise_app_exceptions=False, client=peer), base_url=base_url)
 
 

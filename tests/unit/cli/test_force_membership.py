@@ -15,10 +15,10 @@ from cli.config import ConfigError, load
 from cli.exits import Exit, StartError
 from cli.force_membership import run
 from raft.core.membership import decode, encode, simple
+from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore
-from wal.settings import WalSettings
 
 CLUSTER = "ab" * 16
 ALONE = '{"voters":[1],"learners":[]}'
@@ -36,7 +36,7 @@ def other() -> socket.socket:
 def directory(tmp_path: Path, other: socket.socket) -> Path:
     """Data directory of node 1, in a cluster of nodes 1, 2 and 3."""
     data = tmp_path / "data"
-    store = WalStore.open(RealFileSystem(), str(data), WalSettings())
+    store = WalStore.open(RealFileSystem(), str(data), SMALL)
     log = store.create_group(META_GROUP, META_TOPIC, encode(simple([1, 2, 3])))
     address = f"127.0.0.1:{other.getsockname()[1]}"
     payload = encode_records([ClusterCreated(CLUSTER), BrokerRegistered(1, "", 9092, address), BrokerRegistered(2, "", 9092, address)])
@@ -56,7 +56,7 @@ def force(directory: Path, members: str = ALONE, node: int = 1, dry_run: bool = 
 def state(directory: Path) -> tuple[str, list[int]]:
     """(cluster id, voters of `__meta`)"""
     identity = IdentityStore(RealFileSystem(), str(directory)).load()
-    store = WalStore.open(RealFileSystem(), str(directory), WalSettings())
+    store = WalStore.open(RealFileSystem(), str(directory), SMALL)
     voters = sorted(decode(store.groups[META_GROUP].configurations[-1][1]).voters)
     store.close()
     assert identity is not None
@@ -98,7 +98,7 @@ def test_it_needs_a_stopped_node_with_data(directory: Path) -> None:
         force(directory, node=2)
     with pytest.raises(StartError, match="does not belong to a member of a cluster"):
         force(directory.parent / "empty")
-    running = WalStore.open(RealFileSystem(), str(directory), WalSettings())
+    running = WalStore.open(RealFileSystem(), str(directory), SMALL)
     with pytest.raises(StartError, match="is in use by another process"):
         force(directory, dry_run=True)
     running.close()

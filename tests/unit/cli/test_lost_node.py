@@ -11,10 +11,10 @@ from cli.config import load
 from cli.exits import Exit, StartError
 from cli.lost_node import run
 from raft.core.membership import decode, encode, simple
+from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP, META_TOPIC, group_id
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore
-from wal.settings import WalSettings
 
 GROUP = group_id(b"t" * 16, 0)
 
@@ -23,7 +23,7 @@ GROUP = group_id(b"t" * 16, 0)
 def directory(tmp_path: Path) -> Path:
     """Data directory of node 1, in a cluster of nodes 1 and 2."""
     data = tmp_path / "data"
-    store = WalStore.open(RealFileSystem(), str(data), WalSettings())
+    store = WalStore.open(RealFileSystem(), str(data), SMALL)
     store.create_group(META_GROUP, META_TOPIC, encode(simple([1, 2])))
     store.create_group(GROUP, "orders", encode(simple([1, 2, 3])))
     while (job := store.next_flush()) is not None:
@@ -44,7 +44,7 @@ def test_remove_lost_node_prints_the_result_for_each_group(directory: Path, caps
         "__meta-0: continues with node 1 alone",
         "orders-0: unchanged: it has the voters [1, 2, 3] and works while a majority of them is running",
     ]
-    store = WalStore.open(RealFileSystem(), str(directory), WalSettings())
+    store = WalStore.open(RealFileSystem(), str(directory), SMALL)
     assert decode(store.groups[META_GROUP].configurations[-1][1]) == simple([1])
     store.close()
     assert remove(directory, 9) == Exit.OK
@@ -56,7 +56,7 @@ def test_remove_lost_node_needs_a_stopped_node_with_data(directory: Path) -> Non
         remove(directory, 1)
     with pytest.raises(StartError, match="does not belong to a member of a cluster"):
         remove(directory.parent / "empty", 2)
-    running = WalStore.open(RealFileSystem(), str(directory), WalSettings())
+    running = WalStore.open(RealFileSystem(), str(directory), SMALL)
     with pytest.raises(StartError, match="is in use by another process"):
         remove(directory, 2)
     running.close()

@@ -11,6 +11,7 @@ from broker.partition.config import TopicConfig
 from broker.replicas.retention import Retention
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import read_batches
+from tests.examples import examples
 from tests.unit.coordinator.support import Answer, Groups
 from tests.unit.coordinator.test_offsets import marker
 from tests.unit.coordinator.transaction_world import Client, World
@@ -73,7 +74,7 @@ def test_a_refused_copy_fails_the_pass():
     assert renew(groups, 1).value is False
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(examples(4)))
 def test_idle_transactional_ids_stay_readable_and_copying_comes_to_rest(seed):
     world = World(seed, bumps=bool(seed & 1), loss=0)
     one = world.replicated[TRANSACTIONS_TOPIC, 0]

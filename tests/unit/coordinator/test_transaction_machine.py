@@ -15,6 +15,7 @@ from broker.coordinator.transactions.records import decode_key, decode_value, en
 from broker.coordinator.transactions.state import EPOCH_EXHAUSTED, EPOCH_MAX, Transaction, TransactionState
 from chronik._base.errors import DamageError
 from chronik._kafka.errors import ErrorCode
+from tests.examples import examples
 
 S = TransactionState
 TX = "tx"
@@ -298,7 +299,7 @@ def test_value_encoding_matches_kafka() -> None:
     assert decode_key(b"\0\x07later") is None, "a key of a later version is skipped"
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(transactions, max_size=10), st.integers(0, 10))
 def test_restored_state_equals_replayed_state(known: list[Transaction], cut: int) -> None:
     def play(machine: TransactionMachine, part: list[Transaction]) -> None:

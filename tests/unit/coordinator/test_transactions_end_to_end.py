@@ -22,6 +22,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from tests.examples import examples
 from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, Client, World
 
 SEEDS = 40
@@ -48,13 +49,13 @@ def run(seed: int, transfers: int = 12) -> tuple[World, Client]:
     return world, client
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", range(examples(SEEDS)))
 def test_transactions_are_atomic_under_faults(seed: int) -> None:
     _, client = run(seed)
     assert client.committed
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(examples(8)))
 def test_without_faults_every_commit_succeeds(seed: int) -> None:
     world = World(seed, bumps=bool(seed & 1), loss=0)
     client = Client(world)
@@ -317,7 +318,7 @@ def test_idle_transactional_id_expires() -> None:
     world.check()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(examples(6)))
 def test_fast_commits_and_aborts_are_never_fenced(seed: int) -> None:
     """The abort arrives while the markers of the commit are being written, with the epoch that the commit returned."""
     world = World(seed, bumps=True, loss=0)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from chronik._kafka.protocol.errors import ProtocolError
+from tests.examples import examples
 from tests.fuzz.sessions import Attack, Session
 from tests.fuzz.typed import SERVED, typed
 from tests.fuzz.values import BEYOND, HONEST, STABLE, Known
@@ -16,7 +17,7 @@ from tests.fuzz.values import BEYOND, HONEST, STABLE, Known
 @pytest.mark.parametrize("key", SERVED)
 def test_every_request_can_be_encoded_and_decoded(key: int) -> None:
     rng = Random(key)
-    for wildness in (0, 0.1, 0.6) * 10:
+    for wildness in (0, 0.1, 0.6) * examples(10):
         request = typed(rng, Known(), key, wildness)
         data = request.message.encode(request.version)
         if len(data) >= 1 << 20:

@@ -9,6 +9,7 @@ from gateway.rest.bodies import parse
 from gateway.rest.errors import RestError
 from gateway.rest.formats import Converter
 from gateway.rest.produce_v2 import _Body, _copyable, _encode
+from tests.examples import examples
 
 VALUES = [
     "null",
@@ -32,7 +33,7 @@ def records_of(body):
     return parts, [one.partition for one in body.records]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(examples(3)))
 def test_copied_records_equal_converted_ones(seed):
     draw, copied = Random(seed), 0
     for _ in range(300):

@@ -187,7 +187,8 @@ def test_every_served_api_has_a_rule_and_a_test() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.key}-{'-'.join(f'{o.name}_{r.name}' for o, r in case.rights)}")
-async def test_a_request_needs_exactly_these_rights(case: Case) -> None:
+async def test_a_request_needs_exactly_these_rights(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("broker.security.acl_table.SHARDS", 8)  # each new world compares all of them
     first, last = case.versions or SERVED_APIS[case.key].versions
     for version in {first, (first + last) // 2, last}:
         for missing in case.rights:

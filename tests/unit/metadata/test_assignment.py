@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import chain
 
 import pytest
 
@@ -33,7 +34,7 @@ def test_a_large_topic_is_spread_evenly_without_a_choice_for_each_partition(
     placed = place(cluster, load, bytes(16), (), 10_000, 3, range(down))
     assert len(placed) == 10_000 and len(counted) < 1_500
     assert all(len({cluster[broker].rack for broker in replicas}) == 3 for replicas in placed)
-    assert load.leaders == Counter(replicas[0] for replicas in placed) and load.replicas == Counter(sum(placed, ()))
+    assert load.leaders == Counter(replicas[0] for replicas in placed) and load.replicas == Counter(chain.from_iterable(placed))
     assert len(load.leaders) == size - down and max(load.leaders.values()) - min(load.leaders.values()) <= 2
     assert max(load.replicas.values()) <= 1.1 * min(load.replicas.values())
 

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.planning.balance import Place, plan_balance
+from tests.examples import examples
 from wal.entry import group_id
 
 ReplicasOf = dict[Place, tuple[int, ...]]
@@ -64,7 +65,7 @@ def test_a_balanced_cluster_gets_an_empty_plan() -> None:
     assert plan_balance(image, (1,), {}) == []
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.integers(2, 7), st.integers(1, 4), st.integers(1, 40), st.randoms(use_true_random=False))
 def test_plans_never_harm(nodes: int, racks: int, partitions: int, random: Random) -> None:
     """Any cluster: as many replicas as before, on different nodes, never on fewer racks; and a second plan has nothing left to do."""

@@ -14,6 +14,7 @@ from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey
 from broker.metadata.operations.trash import RestoreTopic
 from broker.metadata.records import BrokerRegistered, decode_records, encode_records
+from tests.examples import examples
 
 
 def begin(level, leader_epoch):
@@ -26,7 +27,7 @@ def create(draft, name):
     CreateTopics((NewTopic(name, 2, 1, topic_id=b"%16d" % len(draft.records)),)).execute(draft)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(examples(10)))
 def test_the_epochs_of_a_name_never_fall(seed, monkeypatch):
     monkeypatch.setattr(builder, "RETIRED_NAMES_KEPT", 3)
     random, epochs, seen = Random(seed), {}, {}

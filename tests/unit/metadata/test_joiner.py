@@ -32,6 +32,7 @@ from chronik._base.errors import DataDirectoryError
 from chronik._kafka.errors import ErrorCode
 from raft.core.replica_id import replica_of
 from tests.clock import ManualClock
+from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import Replica
 from wal.entry import META_GROUP
@@ -404,7 +405,7 @@ async def pass_time(network: Network, span_ms: int) -> None:
     await finish(network, sleep(network.clock, span_ms))
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(examples(10)))
 async def test_of_seeds_without_ids_only_the_lowest_creates_a_cluster(tmp_path: Path, seed: int) -> None:
     rng, network = random.Random(seed), Network(tmp_path)
     numbers, starts = rng.sample(range(9), 3), {}

@@ -8,6 +8,7 @@ from broker.metadata.levels import AUTOMATIC_MAX, FEATURE_LEVEL, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.operations import CreateCluster, RegisterBroker, UseLevel
 from broker.metadata.operations.upgrade import FinalizeUpgrade
+from tests.examples import examples
 from tests.unit.metadata.support import leading
 
 NODES = frozenset({1, 2, 3})
@@ -19,7 +20,7 @@ def test_a_new_cluster_begins_finalized():
     assert is_finalized(replica.machine.image, FEATURE_LEVEL)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(examples(20)))
 def test_random_steps_of_an_upgrade(seed):
     source, alive, upgraded, finalized = random.Random(seed), set(NODES), set(), False
     replica = leading(0, ControllerPolicy(available=lambda: frozenset(alive)))

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from broker.metadata.operations.operations import RegisterBroker
 from broker.node.older_copy import Remembered
 from chronik._kafka.errors import ErrorCode
+from tests.examples import examples
 from tests.unit.metadata.test_tasks import cluster
 from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write
 
@@ -30,7 +31,7 @@ def test_a_second_start_with_the_same_number_and_addresses_is_refused() -> None:
     assert not replica.run(replace(first, incarnation=3, started_ms=500)).error, "clocks may go back"
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(examples(10)))
 def test_power_cuts_and_a_lost_checkpoint_do_not_make_a_directory_older(seed: int) -> None:
     random = Random(seed)
     fs, store, log = new_store()

@@ -9,6 +9,7 @@ from broker.partition.read_cache import ENTRY_OVERHEAD_BYTES, IDLE_MS, RESTING_B
 from chronik._base.errors import DamageError
 from chronik._kafka.errors import ErrorCode
 from tests.clock import ManualClock
+from tests.examples import examples
 from tests.unit.partition.fakes import FakeLog, Replica, batch
 from wal.entry import Entry, EntryKind
 
@@ -67,7 +68,7 @@ def test_the_entry_of_a_slow_consumer_stays_beside_a_fast_one():
         assert cache.find(GROUP, 2, 100)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(examples(5)))
 def test_any_sequence_of_reads_returns_the_bytes_of_the_log(seed):
     chance, replica = random.Random(seed), Replica()
     replica.lead()

@@ -18,6 +18,7 @@ from chronik._kafka.records.compression import Codec, compress
 from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record, read_batches
 from raft.api import Proposal
+from tests.examples import examples
 from tests.unit.partition.fakes import Replica
 from tests.unit.replicas.test_retention import HOUR, INTERVAL_MS, World
 from wal.api import AppliedState
@@ -107,7 +108,7 @@ def test_a_compacted_topic_accepts_the_window_of_zstd_level_22():
     assert not leader(compacted=True).produce(rebuilt(batch, Codec.ZSTD, body, NOW)).error
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(examples(30)))
 def test_seeks_find_stored_records_whatever_their_headers(seed):
     chance, replica, times = random.Random(seed), leader(), []
     for number in range(12):

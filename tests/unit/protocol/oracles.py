@@ -13,6 +13,7 @@ import random
 import sys
 import tempfile
 import uuid
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -46,7 +47,21 @@ def _further_modules() -> Path:
     return folder
 
 
-@functools.cache
+def cached_by_name(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Like `functools.cache`, for a function whose first argument is a schema. Its hash would visit all its fields at each call."""
+    results: dict[tuple[Any, ...], Any] = {}
+
+    @functools.wraps(function)
+    def cached(schema: MessageSchema, *arguments: Any) -> Any:
+        key = (schema.name, *arguments)
+        if key not in results:
+            results[key] = function(schema, *arguments)
+        return results[key]
+
+    return cached
+
+
+@cached_by_name
 def our_class(schema: MessageSchema) -> Any:
     from tools.codec.module import file_name
 
@@ -72,6 +87,7 @@ def case_name(value: Any) -> str:
     return value.name if isinstance(value, MessageSchema) else f"v{value}"
 
 
+@cached_by_name
 def layout(schema: MessageSchema, version: int) -> StructLayout:
     return layout_of(schema.root, version, version in schema.flexible)
 
@@ -232,7 +248,7 @@ def _uuid_bytes(value: uuid.UUID | None) -> bytes:
 # kio ---------------------------------------------------------------------------------------------------------------------
 
 
-@functools.cache
+@cached_by_name
 def kio_class(schema: MessageSchema, version: int) -> Any:
     """None where kio does not have the version."""
     from kio.index import load_request_schema, load_response_schema

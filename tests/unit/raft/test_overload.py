@@ -11,6 +11,7 @@ from raft.api import Lane
 from raft.core.core import Role
 from raft.promises import PROMISE_MS_MAX, PromiseFile, Promises
 from raft.slack import Slack
+from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.raft.stage import Stage
 from tests.unit.raft.test_idle import follow
@@ -43,7 +44,7 @@ def test_slack_is_limited(delay, times, expected):
     assert slack.ms == expected
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(examples(10)))
 def test_promises_survive_crashes_and_failed_writes(files, seed):
     random, now, given = Random(seed), 0, 0
     held, inherited = {}, {}

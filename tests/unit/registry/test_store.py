@@ -16,6 +16,7 @@ from gateway.registry.formats.parsing import sketch
 from gateway.registry.registration import Candidate
 from gateway.registry.schema import Schema
 from gateway.registry.store import Store
+from tests.examples import examples
 from tests.unit.registry.harness import Api, MemoryTopic, record, text
 
 
@@ -27,7 +28,7 @@ def test_the_loser_of_a_race_is_checked_against_the_winner():
     assert [one.key for one in first.topic.records] == [b'{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}']
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(examples(5)))
 def test_racing_changes_give_one_state_with_and_without_compaction(seed, monkeypatch):
     monkeypatch.setattr("gateway.registry.store.BACKOFF_S", 0)
     chance, topic, texts = random.Random(seed), MemoryTopic(), {}

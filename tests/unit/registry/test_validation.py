@@ -19,6 +19,7 @@ from chronik._kafka.records.reader import Record
 from gateway.registry.store import Store
 from gateway.rest.bodies import Splitter
 from gateway.validation import Validator
+from tests.examples import examples
 from tests.unit.registry.harness import Api, record
 from wal.troubles import Troubles
 
@@ -45,7 +46,7 @@ class Leader:
         return self.results[-1] and self.results[-1].error
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(examples(3)))
 def test_random_batches_are_judged_in_order_as_by_a_plain_model(seed):
     draw, leader, expected = random.Random(seed), Leader({"confluent.key.schema.validation": "true"}), []
     leader.api.register("a-b-key", '"int"'), leader.api.register("a-b-value", '"long"')

@@ -8,6 +8,7 @@ import pytest
 from broker.security.acl_hosts import can_match, host_key
 from broker.security.acls import Rights, Rules
 from chronik._kafka.security.acls import Operation, Permission, Resource
+from tests.examples import examples
 from tests.property.test_acls import by_resource
 from tests.unit.metadata.test_acls import acl
 
@@ -23,7 +24,7 @@ def test_an_ipv4_mapped_network_is_ipv4():
     assert host_key("::ffff:10.1.2.3/104") == "10.0.0.0/8"
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(examples(5)))
 def test_added_and_removed_networks_act_like_a_comparison_of_bits(seed):
     rng, stored, rules, seen = random.Random(seed), {}, Rules({}), set()
     bases = [IPv4Address(rng.getrandbits(32)), IPv6Address(rng.getrandbits(128))]

@@ -12,10 +12,11 @@ from broker.shares.acknowledgements import Acknowledgement, Verdict
 from broker.shares.ledger import Ledger
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import KafkaError
+from tests.examples import examples
 from tests.unit.shares.bench import Bench
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(examples(10)))
 def test_runs_and_their_replay_agree_with_a_table_of_records(seed):
     random, settings = Random(seed), ShareSettings.of(GroupSettings(None, {}))
     ledger, log = Ledger(Progress(0), Counter()), ShareLog()

@@ -8,9 +8,10 @@ import pytest
 from broker.partition.runs import NEVER, Run, RunTable
 from broker.partition.shares import PREFIX, ShareLog, decode_share_command
 from chronik._base.errors import DamageError
+from tests.examples import examples
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(examples(3)))
 def test_pages_agree_with_a_dictionary(seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
     random, table, plain = Random(seed), RunTable(), {}

@@ -14,6 +14,7 @@ from raft.core.core import CoreLimits, RaftCore
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
+from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_store, open_store, settle, write
 from tests.unit.wal.test_rewriting import Change, Same, positions, rewrite, rolled
@@ -126,7 +127,7 @@ def test_the_wire_accepts_exactly_the_ranges_that_continue_the_log():
         sent(0, [Entry(1, 1, RANGE, (), 0, 0)])
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(examples(25)))
 def test_a_follower_joins_the_ranges_of_different_leaders_across_crashes(seed):
     """Each leader has compacted in its own way. The end of the follower's log, its conflict and its commit index fall inside of ranges."""
     random, last = Random(seed), 150

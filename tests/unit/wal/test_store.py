@@ -3,6 +3,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError, DataDirectoryError, InvariantError
+from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState
@@ -148,7 +149,7 @@ def segment_numbers(fs):
     return {parse_segment_name(path.rpartition("/")[2])[1] for path in fs.paths() if "/wal/topic/" in path and path.endswith(".log")}
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(examples(5)))
 def test_crashes_leave_no_files_behind_while_two_topics_have_one_name(seed):
     fs, store, first = new_store()
     second = store.create_group(group_id(bytes([1] * 16), 3), "topic", b"new")

@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,7 +23,7 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 200
+MODULES_MAX = 202
 """Python itself and typer need about 150. The protocol, the client and the broker would add hundreds."""
 
 
@@ -43,13 +42,8 @@ def commands(found: typer.Typer, path: tuple[str, ...] = ()) -> Iterator[tuple[s
         yield from commands(one.typer_instance, (*path, one.name))
 
 
-built_once = cache(typer.main.get_command)
-"""Typer builds all commands for each call, which takes most of its time."""
-
-
 @pytest.mark.parametrize("path", list(commands(app)), ids=" ".join)
-def test_every_command_has_help(path: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(typer.main, "get_command", built_once)
+def test_every_command_has_help(path: tuple[str, ...]) -> None:
     result = CliRunner().invoke(app, [*path, "--help"], prog_name="kraft-ctl")
     assert result.exit_code == 0, result.exception
     assert result.stdout.splitlines()[0] == (help_text(app, [*path, "--help"], "kraft-ctl") or "").splitlines()[0]
@@ -78,7 +72,8 @@ def test_help_imports_little() -> None:
     if "rich" in subprocess.run([sys.executable, "-c", "import sys, typer; print(*sys.modules)"], capture_output=True, text=True).stdout.split():
         pytest.skip("this version of typer imports rich by itself")
     code = (
-        "import sys; from cli.ctl.app import main; lines = sys.argv[1:]\n"
+        "import functools, sys, typer.main; typer.main.get_command = functools.cache(typer.main.get_command)\n"
+        "from cli.ctl.app import main; lines = sys.argv[1:]\n"
         "for line in lines: sys.argv = ['kraft-ctl', *line.split(), '--help']; main()\n"
         "print(len(sys.modules), *(name for name in sys.modules if name.split('.')[0] in ('broker', 'raft', 'wal', 'rich', 'asyncio', 'pydantic')))"
     )

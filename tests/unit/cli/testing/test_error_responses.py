@@ -14,6 +14,7 @@ from chronik._kafka.protocol._generated import metadata
 from chronik._kafka.protocol.api_table import SERVED
 from chronik._kafka.protocol.message import Structure
 from cli.testing.faults import error_response, failed_topics
+from tests.examples import some
 from tests.unit.protocol.oracles import case_name, cases, layout, random_tree, to_ours
 
 METADATA = 3
@@ -36,7 +37,7 @@ def codes(value: Any) -> set[int]:
     return {content for name, content in fields.items() if name.endswith("error_code")}.union(*(codes(content) for content in fields.values()))
 
 
-@pytest.mark.parametrize(("schema", "version"), REQUESTS, ids=case_name)
+@pytest.mark.parametrize(("schema", "version"), some(REQUESTS), ids=case_name)
 def test_an_error_response_contains_the_error(schema: Any, version: int) -> None:
     """Checks several random requests, because a request without topics or groups has no place for an error."""
     of = layout(schema, version)

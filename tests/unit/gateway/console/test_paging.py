@@ -7,6 +7,7 @@ import pytest
 from chronik._kafka.records.reader import Record
 from gateway.console import paging
 from gateway.console.paging import Pager
+from tests.examples import examples
 
 
 def reader(logs, seen):
@@ -20,7 +21,7 @@ def reader(logs, seen):
     return read
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(examples(40)))
 def test_pages_hold_each_match_once_and_in_order(seed, monkeypatch):
     monkeypatch.setattr(paging, "RECORDS_MAX", 8)
     random, backwards = Random(seed), bool(seed % 2)

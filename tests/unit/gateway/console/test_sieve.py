@@ -13,6 +13,7 @@ from gateway.console import paging, reading
 from gateway.console.display import Display
 from gateway.console.paging import Pager
 from gateway.live.filters import clues_of, parse_filter
+from tests.examples import examples
 from tests.unit.registry.harness import record
 from tests.unit.registry.test_formats import codec
 
@@ -56,7 +57,7 @@ def display_for(view="auto"):
     return display
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(examples(4)))
 def test_no_match_is_ruled_out(seed, monkeypatch):
     monkeypatch.setattr(paging, "RECORDS_MAX", 100)
     draw, display, records, batches, end = Random(seed), display_for("hex" if seed == 3 else "auto"), [], [], 0

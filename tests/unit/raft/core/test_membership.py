@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from raft.core.leader import NO_LIMIT, majority_index
 from raft.core.membership import Membership, MembershipFormatError, VoteResult, decode, encode, is_majority, simple
+from tests.examples import examples
 
 IDS = st.integers(1, 9)
 
@@ -21,7 +22,7 @@ def simple_majority_index(matches: list[int]) -> int:
     return max(index for index in [0, *matches] if 2 * sum(match >= index for match in matches) > len(matches))
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500), deadline=None)
 @given(st.lists(st.integers(0, 1 << 62), max_size=9))
 def test_majority_index_equals_the_simple_search(matches: list[int]) -> None:
     assert majority_index(matches) == simple_majority_index(matches)
@@ -34,7 +35,7 @@ def test_majority_index_is_right_in_all_small_cases() -> None:
             assert majority_index(matches) == simple_majority_index(list(matches))
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @given(st.frozensets(IDS), st.frozensets(IDS))
 def test_any_two_majorities_overlap(voters: frozenset[int], chosen: frozenset[int]) -> None:
     if voters and is_majority(voters, chosen):
@@ -42,7 +43,7 @@ def test_any_two_majorities_overlap(voters: frozenset[int], chosen: frozenset[in
 
 
 @pytest.mark.slow
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @given(st.frozensets(IDS, min_size=1), st.frozensets(IDS), st.dictionaries(IDS, st.booleans()))
 def test_vote_result_equals_the_simple_count(voters: frozenset[int], outgoing: frozenset[int], votes: dict[int, bool]) -> None:
     """Won: a majority of both sets has voted yes. Lost: one of the sets can no longer reach a majority."""
@@ -65,7 +66,7 @@ def test_learners_and_duplicates_do_not_count() -> None:
     assert membership.is_quorum([3, 1])
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.frozensets(st.integers(1, (1 << 64) - 1)), st.frozensets(st.integers(1, (1 << 64) - 1)), st.frozensets(IDS))
 def test_encoding_round_trip(voters: frozenset[int], learners: frozenset[int], outgoing: frozenset[int]) -> None:
     membership = Membership(voters, learners - voters, outgoing)
@@ -91,7 +92,7 @@ def test_bad_bytes_are_refused_with_the_reason(data: bytes, reason: str) -> None
         decode(data)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=64))
 def test_arbitrary_bytes_decode_or_are_refused(data: bytes) -> None:
     try:

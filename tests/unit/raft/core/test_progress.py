@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft.core.progress import RETRY_WAIT_MAX, Progress, ProgressState
+from tests.examples import examples
 
 
 def replicating(match: int = 0) -> Progress:
@@ -99,7 +100,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(STEPS)
 def test_invariants_hold_after_any_steps(steps: list[tuple[str, int, int]]) -> None:
     progress = Progress(2, 1)
