@@ -1,16 +1,18 @@
 """Interface of a partition for the rest of the broker.
 
-Handlers call it on the loop thread. `append` and `read` return at once and call back with the result.
+Handlers call it on the loop thread. `append`, `propose` and `read` return at once and call back with the result.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from broker.partition.producers import ProducerDescription
+from broker.partition.state import Command
 from broker.partition.verification import Then
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.control import Marker
@@ -56,6 +58,24 @@ class ReadResult(NamedTuple):
     preferred_replica: int = -1  # the broker that the client should read from instead
 
 
+class CommandResult(Enum):
+    """The outcome of `Partition.propose`. Only after UNKNOWN can the command still act."""
+
+    APPLIED = auto()
+    """It is committed and has acted on this replica. Later entries may have been applied too."""
+    OBSOLETE = auto()
+    """It has no effect: the state had changed, so all replicas ignore it, or its function returned None."""
+    NOT_APPENDED = auto()
+    """It is in no log: this replica does not lead, or lost its leadership while the command waited."""
+    UNKNOWN = auto()
+    """The leadership was lost, or the replica closed, after Raft had got the command. The next leader may commit it."""
+
+
+CommandDone = Callable[[CommandResult], None]
+MakeCommand = Callable[[], bytes | None]
+"""Returns the result of `encode_command`, or None if there is nothing to do any more."""
+
+
 class Partition(Protocol):
     """One replica of one partition on this node. All methods return NOT_LEADER_OR_FOLLOWER unless it leads."""
 
@@ -84,6 +104,20 @@ class Partition(Protocol):
 
         acks: -1 = committed on a majority (and min.insync.replicas), 1 = flushed on the leader, 0 = `done` is called at once. `done` is called
         exactly once, for errors possibly before `append` returns.
+        """
+
+    def propose(self, command: Command | MakeCommand, done: CommandDone | None = None) -> None:
+        """Replicate a change of the partition's state. Calls `done` once, and at once if this replica does not lead.
+
+        Commands enter the log in the order of the calls, and take turns with waiting batches. In place of a command that could be stale by then,
+        pass a function: it is called just before the append, and all callers that pass it while it waits share one entry.
+
+        There is no timeout, and no callback once the node has stopped. A coroutine waits like this:
+
+            result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
+            partition.propose(tier_state, result.set_result)
+            await asyncio.wait([result], timeout=5)  # does not cancel the future, so a late result can still be set
+            applied = result.done() and result.result() is CommandResult.APPLIED
         """
 
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:

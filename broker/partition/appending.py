@@ -22,7 +22,8 @@ from typing import Final
 import crc32c
 from msgspec.structs import replace
 
-from broker.partition.api import AppendResult
+from broker.partition.api import AppendResult, CommandResult
+from broker.partition.commands import CommandQueue
 from broker.partition.config import ANY_RECORD_BYTES, MAX_ENTRY_BYTES, TopicConfig
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.copy_state import NOT_COPIED, PROMOTED
@@ -82,16 +83,14 @@ class Appender:
     offset after the last proposed batch. `pending_bytes` is the total size of the pending batches, as reported to `pending_bytes_changed`."""
 
     __slots__ = (
-        "_closing_due",
         "_closings_wanted",
+        "_commands",
         "_context",
         "_expired",
         "_expiry",
         "_flush_bounds",
         "_gate",
         "_isr",
-        "_log_start_proposed",
-        "_log_start_waiting",
         "_log_start_wanted",
         "_marks",
         "_pending",
@@ -111,12 +110,19 @@ class Appender:
         "leading",
         "pending_bytes",
         "received_expired",
-        "tier_command",
     )
 
     group: Group
 
-    def __init__(self, context: PartitionContext, marks: Watermarks, producers: ProducerTable, gate: TransactionGate, preparer: Preparer) -> None:
+    def __init__(
+        self,
+        context: PartitionContext,
+        marks: Watermarks,
+        producers: ProducerTable,
+        gate: TransactionGate,
+        preparer: Preparer,
+        commands: CommandQueue,
+    ) -> None:
         self.config = TopicConfig()
         self.copy_state = NOT_COPIED  # as applied
         self.leading = False
@@ -127,6 +133,7 @@ class Appender:
         self._marks = marks
         self._producers = producers
         self._gate = gate
+        self._commands = commands
         self._term = 0
         self._pending: list[_Pending] = []
         self._pending_records = 0
@@ -141,11 +148,7 @@ class Appender:
         self._expiry = ProducerExpiry()
         self._expired: list[int] = []
         self._closings_wanted = 0
-        self._closing_due = False
         self._log_start_wanted = 0
-        self.tier_command = b""
-        self._log_start_proposed = 0
-        self._log_start_waiting: list[tuple[int, Callable[[ErrorCode, int], None]]] = []
 
     @property
     def end_offset(self) -> int:
@@ -398,16 +401,11 @@ class Appender:
         return None
 
     def collect(self, max_bytes: int) -> Proposal | None:
-        """Make one entry of the pending work: a command first, otherwise the batches of at least one request and at most `max_bytes`. Segments end
-        between entries, so an entry is also limited to an eighth of segment.bytes."""
+        """Make one entry of the batches of at least one request and at most `max_bytes`. Segments end between entries, so an entry is also
+        limited to an eighth of segment.bytes."""
         if not self.leading:
             return None
         self._maybe_drop_refused()
-        command = self._next_command()
-        if command is not None:
-            if self._pending or self.tier_command or self._closing_due:
-                self.group.mark_dirty()
-            return Proposal(EntryKind.COMMAND, (command,), len(command), crc32c.crc32c(command), 0)
         if not self._pending:
             return None
         return self._next_data(min(max_bytes, MAX_ENTRY_BYTES, self.config.segment_bytes >> 3))
@@ -467,30 +465,15 @@ class Appender:
             index = entries[-1].index + 1
         return found
 
-    def _next_command(self) -> bytes | None:
-        if self._log_start_wanted > self._log_start_proposed:
-            self._log_start_proposed = self._log_start_wanted
-            return encode_command(LogStart(self._log_start_wanted))
-        if self.tier_command:
-            command, self.tier_command = self.tier_command, b""
-            return command
-        if self._closing_due:
-            self._closing_due = False
-            return encode_command(replace(self.copy_state, closings=self._closings_wanted))
-        if self._expired:
-            overlay = self._producers.overlay
-            opened = self._producers.transactions.open
-            silent = tuple(p for p in self._expiry.still_unused(self._expired) if p not in overlay and p not in opened)
-            self._expired = []
-            if silent:
-                return encode_command(ExpireProducers(silent))
-        return None
-
     def propose_closing(self, closings: int) -> None:
-        """See `Partition.propose_closing`."""
-        if self.leading and self.copy_state.closings < closings >= self._closings_wanted:
-            self._closings_wanted, self._closing_due = closings, True
-            self.group.mark_dirty()
+        """See `Partition.propose_closing`. A lower number must not follow a higher one that is not applied yet."""
+        is_new = closings > self.copy_state.closings
+        if self.leading and is_new and closings >= self._closings_wanted:
+            self._closings_wanted = closings
+            self._commands.propose(self._make_closing)
+
+    def _make_closing(self) -> bytes:
+        return encode_command(replace(self.copy_state, closings=self._closings_wanted))
 
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """Delete the records below `offset` (-1: below the high watermark). Calls `done(error, log start offset)` when this is committed and
@@ -509,20 +492,36 @@ class Appender:
             done(ErrorCode.NONE, self._marks.log_start_offset)
         else:
             self._log_start_wanted = max(self._log_start_wanted, offset)
-            self._log_start_waiting.append((offset, done))
-            self.group.mark_dirty()
+            self._commands.propose(self._make_log_start, partial(self._answer_log_start, offset, done))
+
+    def _make_log_start(self) -> bytes | None:
+        reached = self._marks.log_start_offset >= self._log_start_wanted
+        return None if reached else encode_command(LogStart(self._log_start_wanted))
+
+    def _answer_log_start(self, offset: int, done: Callable[[ErrorCode, int], None], _result: CommandResult) -> None:
+        """No error is definite, because the command of another request may delete the same records."""
+        if self._marks.log_start_offset >= offset:
+            done(ErrorCode.NONE, self._marks.log_start_offset)
+        else:
+            done(ErrorCode.REQUEST_TIMED_OUT, -1)
 
     def tick(self, now_ms: int, producers_max: int) -> bool:
-        """On the leader, propose the expiry of producers, and a log start whose command was lost. Returns whether there is any."""
+        """On the leader, propose the expiry of producers. Returns whether any are due."""
         if not self.leading:
             return False
         self._maybe_drop_refused()
-        self._log_start_proposed = min(self._log_start_proposed, self._marks.log_start_offset)
         self._expired = self._expiry.due(now_ms, self._producers.applied.keys(), self.config.producer_id_expiration_ms, producers_max)
-        wanted = bool(self._expired) or self._log_start_wanted > self._marks.log_start_offset
-        if wanted:
-            self.group.mark_dirty()
-        return wanted
+        if self._expired:
+            self._commands.propose(self._make_expiry)
+        return bool(self._expired)
+
+    def _make_expiry(self) -> bytes | None:
+        """Producers that have written since `tick` stay."""
+        overlay = self._producers.overlay
+        opened = self._producers.transactions.open
+        silent = tuple(p for p in self._expiry.still_unused(self._expired) if p not in overlay and p not in opened)
+        self._expired = []
+        return encode_command(ExpireProducers(silent)) if silent else None
 
     def on_applied(self, index: int) -> None:
         """Send the responses that are due after the watermarks moved. `index`: the last applied entry."""
@@ -534,8 +533,6 @@ class Appender:
             self._waiting_isr.extend((index, waiting) for waiting in ready)
             ready = []
         ready += self._waiting_flush.take(end_offset)
-        if self._log_start_waiting:
-            self._answer_log_start()
         self._succeed(ready)
 
     def on_flushed(self) -> None:
@@ -588,18 +585,11 @@ class Appender:
         for waiting in ready:
             waiting.done(AppendResult(ErrorCode.NONE, waiting.base_offset, log_start_offset, waiting.log_append_time_ms))
 
-    def _answer_log_start(self) -> None:
-        reached = self._marks.log_start_offset
-        ready = [done for offset, done in self._log_start_waiting if offset <= reached]
-        self._log_start_waiting = [item for item in self._log_start_waiting if item[0] > reached]
-        for done in ready:
-            done(ErrorCode.NONE, reached)
-
     def lead(self) -> None:
         """Start to lead. The no-op of the term, and everything before it, is applied."""
         self._term = self.group.term
         self._proposed_end = self.group.log.next_offset
-        self._log_start_wanted = self._log_start_proposed = self._marks.log_start_offset
+        self._log_start_wanted = self._marks.log_start_offset
         self._producers.forget_appended()
         self._expiry.clear()
         self._isr.invalidate()
@@ -617,9 +607,6 @@ class Appender:
         self._gate.clear()
         never_proposed = self._pending[0].base_offset if self._pending else self._proposed_end
         waiting = [*self._waiting_commit.take_all(), *self._waiting_flush.take_all(), *(item[1] for item in self._waiting_isr)]
-        self.tier_command = b""
-        self._closing_due = False
-        starts, self._log_start_waiting = self._log_start_waiting, []
         self._waiting_isr.clear()
         self._flush_bounds.clear()
         self._expired = []
@@ -627,8 +614,6 @@ class Appender:
         self._producers.forget_appended()
         for item in waiting:
             item.done(NOT_LEADER if item.base_offset >= never_proposed else _UNKNOWN)
-        for _, done in starts:
-            done(ErrorCode.REQUEST_TIMED_OUT, -1)
 
     def _clear_pending(self) -> None:
         if self.pending_bytes:

@@ -1,8 +1,8 @@
 """Write path of a mirrored partition's leader: appends another cluster's batches at their own offsets, and ends that with the promotion.
 
 An entry begins where the one before it ends, so it also covers the gap before its batches. A gap that is too long for one entry becomes entries
-without a payload. Batches and changes of the `CopyState` enter the log in the order of the calls. Nobody waits for them: a new leader continues from
-what is committed.
+without a payload. Batches and changes of the `CopyState` enter the log in the order of the calls: a change is proposed after all batches before it,
+and holds back those after it. Nobody waits for the commit: a new leader continues from what is committed.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import crc32c
 from msgspec.structs import replace
 
 from broker.partition.appending import ENTRY_BATCHES_MAX, MAX_RECORDS_PER_ENTRY, Appender
+from broker.partition.commands import CommandQueue
 from broker.partition.config import MAX_ENTRY_BYTES
 from broker.partition.context import PartitionContext
 from broker.partition.copy_state import COPYING, PROMOTED, SEALED, CopyState
@@ -43,8 +44,9 @@ class _Piece(NamedTuple):
 class CopyWriter:
     """Valid for one term of a leader. `state` and `end_offset` include what is not committed yet."""
 
-    def __init__(self, appender: Appender, producers: ProducerTable, context: PartitionContext) -> None:
+    def __init__(self, appender: Appender, commands: CommandQueue, producers: ProducerTable, context: PartitionContext) -> None:
         self._appender = appender
+        self._commands = commands
         self._group = appender.group
         self._producers = producers
         self._context = context
@@ -116,24 +118,42 @@ class CopyWriter:
         self._queue.append(piece)
         self.end_offset += piece.span
         self._count(len(piece.payload))
+        self._offer_next()
+
+    def _offer_next(self) -> None:
+        """Ask for the next turn. More may wait, here or in the appender."""
+        if self._queue and self._queue[0].kind == EntryKind.COMMAND:
+            self._commands.propose(self._take_command)
         self._group.mark_dirty()
+
+    def _take_command(self) -> bytes | None:
+        self._maybe_close()
+        if not self._queue:
+            return None
+        payload = bytes(self._queue.popleft().payload)
+        self._count(-len(payload))
+        self._offer_next()
+        return payload
+
+    def _maybe_close(self) -> None:
+        if self._queue and (self._group.log.next_offset != self._proposed_end or self._group.term != self._term):
+            self.close()  # Raft has refused an entry: the leadership is ending
 
     def _count(self, size: int) -> None:
         self.pending_bytes += size
         self._context.pending_bytes_changed(size)
 
     def collect(self, max_bytes: int) -> Proposal | None:
-        """The next entry: one command, or as many batches as fit."""
+        """The next entry of as many batches as fit. None while a command must go first."""
+        self._maybe_close()
         queue = self._queue
-        if queue and (self._group.log.next_offset != self._proposed_end or self._group.term != self._term):
-            self.close()  # Raft has refused an entry: the leadership is ending
-        if not queue:
+        if not queue or queue[0].kind == EntryKind.COMMAND:
             return None
         max_bytes = min(max_bytes, self._appender.config.segment_bytes >> 3)
-        kind, payload, span, batches = queue.popleft()
+        _, payload, span, batches = queue.popleft()
         chunks = [payload] if len(payload) else []
         size, crc = len(payload), crc32c.crc32c(payload)
-        while queue and kind == queue[0].kind == EntryKind.DATA:
+        while queue and queue[0].kind == EntryKind.DATA:
             piece = queue[0]
             batches += piece.batches
             if size + len(piece.payload) > max_bytes or span + piece.span > MAX_RECORDS_PER_ENTRY or batches > ENTRY_BATCHES_MAX:
@@ -146,8 +166,8 @@ class CopyWriter:
                 crc = crc32c.crc32c(piece.payload, crc)
         self._proposed_end += span
         self._count(-size)
-        self._group.mark_dirty()  # more may wait, here or in the appender
-        return Proposal(kind, chunks, size, crc, span)
+        self._offer_next()
+        return Proposal(EntryKind.DATA, chunks, size, crc, span)
 
     def close(self) -> None:
         """Drop what is not proposed."""

@@ -11,10 +11,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-import crc32c
-
-from broker.partition.api import AppendResult, ReadResult
+from broker.partition.api import AppendResult, CommandDone, MakeCommand, ReadResult
 from broker.partition.appending import Appender
+from broker.partition.commands import CommandQueue
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.copy_state import PROMOTED, CopyState
@@ -27,7 +26,7 @@ from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, Produ
 from broker.partition.reading import Reader
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.shares import ShareCommand, ShareLog
-from broker.partition.state import LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state, encode_command
+from broker.partition.state import Command, LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
 from broker.partition.survey import TimestampSurvey
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import TransactionIndex
@@ -66,6 +65,8 @@ class Partition:
         "_applied_from",
         "_applied_index",
         "_captured",
+        "_command_went_last",
+        "_commands",
         "_context",
         "_copy_writer",
         "_encoder",
@@ -78,7 +79,6 @@ class Partition:
         "_producers",
         "_reader",
         "_rolling",
-        "_shares_went_last",
         "_waiters",
         "compactions",
         "group_id",
@@ -101,7 +101,9 @@ class Partition:
         self._marks = Watermarks()
         self._producers = ProducerTable()
         self._gate = TransactionGate(self._producers, context.verify, topic, index)
-        self._appender = Appender(context, self._marks, self._producers, self._gate, Preparer(context, f"{topic}-{index}"))
+        self._commands = CommandQueue()
+        self._command_went_last = False
+        self._appender = Appender(context, self._marks, self._producers, self._gate, Preparer(context, f"{topic}-{index}"), self._commands)
         self._waiters = FetchWaiters()
         self._reader = Reader(context, self.group_id, self._marks, self._producers, self._appender)
         self._rolling = Rolling(self.group_id, self._appender.config)
@@ -115,7 +117,6 @@ class Partition:
         self._max_timestamp_offset = -1
         self.compactions = 0
         self.shares = ShareLog()
-        self._shares_went_last = False
         self.survey = TimestampSurvey(self._marks, self._end_survey)
         self._observer = context.observe(topic, index) if context.observe is not None else None
 
@@ -123,6 +124,7 @@ class Partition:
         """Set the Raft group. Called once, after `restore`."""
         self._group = group
         self._appender.group = group
+        self._commands.group = group
         if not group.log.quarantined:
             self._release()  # again, because the state may have been saved before the log start was
         if self._observer is not None:
@@ -169,8 +171,7 @@ class Partition:
 
     def propose_tier(self, state: TierState) -> None:
         """Only on the leader. The command may get lost; `tier` shows whether it has acted."""
-        self._appender.tier_command = encode_command(state)
-        self._group.mark_dirty()
+        self.propose(state)
 
     @property
     def log_end_offset(self) -> int:
@@ -221,7 +222,7 @@ class Partition:
     def copy_writer(self) -> CopyWriter | None:
         """The writer of this term, if this replica leads a partition of a mirror."""
         if self._copy_writer is None and self._appender.leading and self._appender.config.mirror:
-            self._copy_writer = CopyWriter(self._appender, self._producers, self._context)
+            self._copy_writer = CopyWriter(self._appender, self._commands, self._producers, self._context)
         return self._copy_writer
 
     def isr(self) -> tuple[int, ...]:
@@ -236,23 +237,21 @@ class Partition:
         return most if self._observer is None else min(most, APPLY_BYTES)
 
     def collect(self, max_bytes: int) -> Proposal | None:
-        if self.shares.wanted:
-            return self._collect_with_shares(max_bytes)
+        if self._commands.waiting:
+            return self._collect_with_commands(max_bytes)
+        self._command_went_last = False
         return self._appender.collect(max_bytes) if self._copy_writer is None else self._collect_records(max_bytes)
 
     def _collect_records(self, max_bytes: int) -> Proposal | None:
         copied = self._copy_writer.collect(max_bytes) if self._copy_writer is not None else None
         return copied if copied is not None else self._appender.collect(max_bytes)
 
-    def _collect_with_shares(self, max_bytes: int) -> Proposal | None:
-        """Producers and share groups take turns, so that neither starves the other."""
+    def _collect_with_commands(self, max_bytes: int) -> Proposal | None:
+        """Batches and commands take turns, so that neither starves the other."""
         self._group.mark_dirty()
-        proposal = self._collect_records(max_bytes) if self._shares_went_last else None
-        self._shares_went_last = proposal is None
-        command = self.shares.collect() if proposal is None else None
-        if command is None:
-            return proposal
-        return Proposal(EntryKind.COMMAND, (command,), len(command), crc32c.crc32c(command), 0)
+        records = self._collect_records(max_bytes) if self._command_went_last else None
+        self._command_went_last = records is None
+        return self._commands.collect() if records is None else records
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply committed entries; one step per batch. Raises InvariantError if they do not continue the log. Compaction may have removed batches."""
@@ -268,7 +267,8 @@ class Partition:
             if entry.kind == EntryKind.DATA:
                 self._apply_data(entry)
             elif entry.kind == EntryKind.COMMAND:
-                self._apply_command(entry)
+                acted = self._apply_command(entry)
+                self._commands.note_applied(entry, acted)
             elif entry.kind == EntryKind.RANGE:
                 self._marks.high_watermark = entry.base_offset + entry.record_count
             if self._appender.copy_state.start_offset > self._marks.log_start_offset:
@@ -276,8 +276,8 @@ class Partition:
             self._applied_index = entry.index
             rolling.applied_bytes += entry.size + ENTRY_OVERHEAD_BYTES
         self._appender.on_applied(self._applied_index)
-        if self.shares.writer is not None:
-            self.shares.confirm()
+        if self._commands.proposed:
+            self._commands.answer(self._applied_index)
         if self._marks.high_watermark > before:
             self._waiters.wake()
 
@@ -320,22 +320,25 @@ class Partition:
         if self._observer is not None:
             self._observer.on_data(entry.chunks)
 
-    def _apply_command(self, entry: Entry) -> None:
+    def _apply_command(self, entry: Entry) -> bool:
+        """Returns False if the command is ignored, because it does not follow the state."""
         command = decode_command(entry.payload())
         if isinstance(command, ShareCommand):
             if not self.shares.number:
                 self.shares.count_records(entry.index, self._rolling.applied_bytes)
-            self.shares.apply(command)
-        elif isinstance(command, CopyState):
+            return self.shares.apply(command)
+        if isinstance(command, CopyState):
             self._apply_copy_state(command)
         elif isinstance(command, TierState):
-            if command.follows(self._marks.tier):
-                self._marks.tier = command
-                self._move_log_start(self._marks.log_start_offset)
+            if not command.follows(self._marks.tier):
+                return False
+            self._marks.tier = command
+            self._move_log_start(self._marks.log_start_offset)
         elif isinstance(command, LogStart):
             self._move_log_start(command.offset)
         else:
             self._producers.expire(command.producer_ids)
+        return True
 
     def _apply_copy_state(self, state: CopyState) -> None:
         """The source's producers are forgotten at the promotion, because this cluster gives out the same ids. Also when the source has deleted
@@ -397,6 +400,7 @@ class Partition:
     def on_leadership(self, leader: bool) -> None:
         if leader:
             self._appender.lead()
+            self._commands.lead()
             if self._observer is not None:
                 self._observer.on_leadership(True)
         else:
@@ -408,6 +412,7 @@ class Partition:
             self._appender.depose()
             self._group.hasten_commits(False)
             self.shares.depose()
+            self._commands.depose()
             self._waiters.wake()
 
     def on_leader_change(self, leader_node: int, term: int) -> None:
@@ -557,6 +562,10 @@ class Partition:
         """Return (this replica leads or is about to, it may respond without asking others: see `Group.lease_valid`)."""
         group = self._group
         return group.leader == self._context.node_id, self._appender.leading and group.serving and group.lease_valid()
+
+    def propose(self, command: Command | MakeCommand, done: CommandDone | None = None) -> None:
+        """See `broker.partition.api.Partition.propose`."""
+        self._commands.propose(command, done)
 
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """DeleteRecords: delete everything below `offset` (-1: all committed records). Calls done(error, log start offset) after commit."""

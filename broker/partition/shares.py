@@ -8,14 +8,13 @@ whole state, and compaction removes all earlier ones. A replica that reads such 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
 import msgspec
 
 from broker.partition.runs import Run, RunTable
 from chronik._base.errors import DamageError
-from chronik._kafka.errors import ErrorCode
 from wal.api import SegmentSummary
 from wal.entry import Buffer
 
@@ -93,6 +92,10 @@ _command_decoder = msgspec.msgpack.Decoder(ShareCommand)
 _state_decoder = msgspec.msgpack.Decoder(_Stored)
 
 
+def encode_share_command(command: ShareCommand) -> bytes:
+    return PREFIX + msgspec.msgpack.encode(command)
+
+
 def decode_share_command(payload: Buffer) -> ShareCommand | None:
     """None for a command of another type. Raises DamageError."""
     if payload[: len(PREFIX)] != PREFIX:
@@ -106,11 +109,11 @@ def decode_share_command(payload: Buffer) -> ShareCommand | None:
 class ShareLog:
     """Applied state: `groups`, the `number` of the last command, and that of the last whole one. Everything else exists only on the leader.
 
-    `wanted`: the writer has changes to propose. `_room_bytes`: changes that may be written before the next whole state.
+    `_room_bytes`: changes that may be written before the next whole state.
     `_written`, on every replica: (an index, bytes of the records from there on in its segment). `_rolled`: a segment has begun since.
     """
 
-    __slots__ = ("_proposed", "_rolled", "_room_bytes", "_waiting", "_written", "groups", "number", "paged", "wanted", "whole_number", "writer")
+    __slots__ = ("_proposed", "_rolled", "_room_bytes", "_written", "groups", "number", "paged", "whole_number", "writer")
 
     def __init__(self) -> None:
         self.groups: dict[str, Progress] = {}
@@ -119,22 +122,22 @@ class ShareLog:
         self._written: list[tuple[int, int]] = []
         self._rolled = True
         self.writer: Writer | None = None
-        self.wanted = False
         self._proposed = self._room_bytes = 0
-        self._waiting: list[tuple[int, Callable[[ErrorCode], None]]] = []
 
-    def apply(self, command: ShareCommand) -> None:
+    def apply(self, command: ShareCommand) -> bool:
+        """Returns whether the command has acted."""
         if command.whole:
             self.groups = {}
             self.whole_number = command.number
         elif command.number != self.number + 1:
-            return  # compaction has removed its predecessor, so a whole state follows
+            return False  # compaction has removed its predecessor, so a whole state follows
         self.number = command.number
         self.paged |= command.paged
         for name in command.deleted:
             self.groups.pop(name, None)
         for name, change in command.changes.items():
             self._change(name, change)
+        return True
 
     def _change(self, name: str, change: Change) -> None:
         progress = self.groups.get(name)
@@ -207,32 +210,17 @@ class ShareLog:
         self._proposed = self.number
         self._room_bytes = self.run_count()  # a large state must not delay the first acknowledgements
 
-    def write(self, done: Callable[[ErrorCode], None] | None) -> None:
-        """Ask for a command. `done` gets NONE when it is applied. After NOT_LEADER_OR_FOLLOWER it may still be committed."""
-        self.wanted = True
-        if done is not None:
-            self._waiting.append((self._proposed + 1, done))
-
-    def collect(self) -> bytes | None:
-        self.wanted = False
+    def make_command(self) -> bytes | None:
+        """The writer's changes since the last call, for `Partition.propose`."""
         if self.writer is None:
             return None
         self._proposed += 1
         whole = self._room_bytes <= 0
-        payload = PREFIX + msgspec.msgpack.encode(self.writer.next_command(self._proposed, whole))
+        payload = encode_share_command(self.writer.next_command(self._proposed, whole))
         self._room_bytes = max(len(payload), CHANGES_BYTES_MIN) if whole else self._room_bytes - len(payload)
         return payload
 
-    def confirm(self) -> None:
-        """Call after entries were applied."""
-        while self._waiting and self._waiting[0][0] <= self.number:
-            self._waiting.pop(0)[1](ErrorCode.NONE)
-
     def depose(self) -> None:
         writer, self.writer = self.writer, None
-        waiting, self._waiting = self._waiting, []
-        self.wanted = False
         if writer is not None:
             writer.depose()
-        for _, done in waiting:
-            done(ErrorCode.NOT_LEADER_OR_FOLLOWER)

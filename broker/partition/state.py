@@ -22,9 +22,8 @@ from typing import NamedTuple
 import msgspec
 
 from broker.partition.copy_state import NOT_COPIED, CopyState
-from broker.partition.observer import join_state, split_state
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
-from broker.partition.shares import ShareCommand, decode_share_command
+from broker.partition.shares import ShareCommand, decode_share_command, encode_share_command
 from broker.partition.tier_state import NOT_TIERED, TierState
 from broker.partition.transactions import AbortedIndex, TransactionIndex
 from chronik._base.errors import DamageError, check
@@ -157,18 +156,18 @@ def decode_state(data: bytes) -> PartitionState:
     )
 
 
-def without_aborted(data: bytes) -> bytes:
-    """Return a stored state, which may include an observer's, without its aborted transactions. Raises DamageError."""
-    own, observed = split_state(data)
+def without_aborted(own: bytes) -> bytes:
+    """Return a partition's own stored state without its aborted transactions. Raises DamageError."""
     try:
         fields = msgspec.msgpack.decode(own, type=list[msgspec.Raw])
     except msgspec.MsgspecError as cause:
         raise DamageError(f"the state of a partition cannot be decoded: {cause}") from cause
-    own = _encoder.encode([b"" if place == _ABORTED_FIELD else field for place, field in enumerate(fields)])
-    return join_state(own, observed) if observed else own
+    return _encoder.encode([b"" if place == _ABORTED_FIELD else field for place, field in enumerate(fields)])
 
 
-def encode_command(command: LogStart | ExpireProducers | CopyState | TierState) -> bytes:
+def encode_command(command: Command) -> bytes:
+    if isinstance(command, ShareCommand):
+        return encode_share_command(command)
     if isinstance(command, TierState):
         return _encoder.encode((COMMAND_VERSION, _TIER, command))
     if isinstance(command, CopyState):

@@ -15,6 +15,7 @@ from typing import Any
 
 from broker.metadata.replication.group import SendSnapshot
 from broker.metadata.replication.snapshots import SnapshotFiles
+from broker.partition.observer import join_state, split_state
 from broker.partition.state import without_aborted
 from chronik._base.errors import DamageError, TemporaryError
 from raft.core.membership import decode, encode
@@ -93,7 +94,9 @@ class Source:
         if state is None:
             raise DamageError(f"there is no state of group {group.hex()} to send")
         # Segments of earlier releases begin with all aborted transactions before them.
-        return StateReader(pack_state(state._replace(data=without_aborted(state.data)), group))
+        own, observed = split_state(state.data)
+        own = without_aborted(own)
+        return StateReader(pack_state(state._replace(data=join_state(own, observed) if observed else own), group))
 
 
 class Receiver:

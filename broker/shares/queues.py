@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress, ShareCommand
 from broker.partition.waiters import FetchWaiters
@@ -18,6 +20,10 @@ UNPAGED_RUNS_MAX = 100_000
 """The limit of a partition until the upgrade is finalized. Version 0.2.0 has room for no more."""
 FREE_RUNS = 200
 """A group with fewer runs goes on while others have reached the limit."""
+
+
+def _answer(done: Callable[[ErrorCode], None], result: CommandResult) -> None:
+    done(ErrorCode.NONE if result is CommandResult.APPLIED else ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
 
 class PartitionQueues:
@@ -45,7 +51,7 @@ class PartitionQueues:
         queue = self.queues[group] = Queue(group, Progress(offset), self)
 
         def committed(error: ErrorCode) -> None:
-            queue.open = self.queues.get(group) is queue
+            queue.open = not error and self.queues.get(group) is queue
             self.waiters.wake()
             done(error)
 
@@ -69,11 +75,14 @@ class PartitionQueues:
         return FREE_RUNS - len(queue.ledger.waiting) if full else RUNS_PER_STEP
 
     def write(self, group: str, done: Callable[[ErrorCode], None] | None = None) -> None:
+        """Replicate the changes of a group. `done` gets NONE when they are applied. After NOT_LEADER_OR_FOLLOWER they may still be committed."""
         self._changed[group] = None
-        self.partition.shares.write(done)
-        self.partition.group.mark_dirty()
+        self._propose(done)
         if (queue := self.queues.get(group)) is not None and queue.ledger.waiting.dead:
             self._has_dead(queue)
+
+    def _propose(self, done: Callable[[ErrorCode], None] | None) -> None:
+        self.partition.propose(self.partition.shares.make_command, None if done is None else partial(_answer, done))
 
     def next_command(self, number: int, whole: bool) -> ShareCommand:
         groups = list(self.queues) if whole else [group for group in self._changed if group in self.queues]

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from broker.partition.shares import Change, ShareLog
+from broker.partition.shares import Change
 from broker.shares.ledger import Ledger
+from broker.shares.queues import PartitionQueues
 from chronik._kafka.errors import ErrorCode
 from tests.simulation.mutation import Mutant
 
 
 def _confirmed_without_a_write():
-    original = ShareLog.write
+    original = PartitionQueues._propose
 
-    def write(log, done):
-        original(log, None) if done is None else done(ErrorCode.NONE)
+    def write(queues, done):
+        original(queues, None) if done is None else done(ErrorCode.NONE)
 
-    return [(ShareLog, "write", write)]
+    return [(PartitionQueues, "_propose", write)]
 
 
 def _holes_count_as_finished():

@@ -419,7 +419,7 @@ class TestLogStart:
         assert replica.read(4).error is ErrorCode.OFFSET_OUT_OF_RANGE
         assert replica.read(5).error is ErrorCode.NONE
 
-    def test_lost_command_is_proposed_again(self) -> None:
+    def test_refused_command_is_answered_and_can_be_repeated(self) -> None:
         replica = Replica()
         replica.lead()
         replica.produce(batch(5))
@@ -428,10 +428,21 @@ class TestLogStart:
         replica.group.refusing = True
         replica.collect()
         replica.group.refusing = False
-        replica.partition.tick(0)
+        replica.partition.advance_log_start(4, lambda *r: answers.append(r))
         replica.collect()
         replica.commit()
-        assert answers == [(ErrorCode.NONE, 4)]
+        assert answers == [(ErrorCode.REQUEST_TIMED_OUT, -1), (ErrorCode.NONE, 4)]
+
+    def test_requests_of_one_turn_share_an_entry(self) -> None:
+        replica = Replica()
+        replica.lead()
+        replica.produce(batch(5))
+        answers: list[tuple[ErrorCode, int]] = []
+        for offset in (2, 4, 3):
+            replica.partition.advance_log_start(offset, lambda *r: answers.append(r))
+        assert len(replica.collect()) == 1
+        replica.commit()
+        assert answers == [(ErrorCode.NONE, 4)] * 3
 
     def test_unknown_when_leadership_is_lost(self) -> None:
         replica = Replica()
