@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.controller import sleep
 from broker.mirror.connection import SourceError, UnsupportedError, check_code
@@ -49,7 +51,7 @@ class Fetcher:
         self._context = context
         self._source = source
         self._memory = context.memory.account("mirrors")
-        self._brokers: set[int] = set()  # those with a task
+        self._fetches = OneAtATime(context.tasks.spawn)  # by broker
         self._throttled_until_ms = 0.0
         self._mirror = mirror
         self.copies: dict[GroupId, Copy] = {}
@@ -82,9 +84,8 @@ class Fetcher:
                 else:
                     copy.wait(NOT_LISTED)
             led = {copy.place: copy.leader for copy in copies if copy.leader is not None}
-            for broker in sorted({leader.broker for leader in led.values()} - self._brokers):
-                self._brokers.add(broker)
-                self._context.tasks.spawn(self._fetch_from(broker))
+            for broker in sorted({leader.broker for leader in led.values()}):
+                self._fetches.maybe_start(partial(self._fetch_from, broker), key=broker)
             if self._mirror.paused or not self._may_fetch():  # otherwise the responses to fetches show the lag
                 ends = await self._source.offsets(led, LATEST)
                 for copy in copies:
@@ -115,8 +116,6 @@ class Fetcher:
         except SourceError as error:
             for one in self._led_by(broker):
                 one.copy.wait(str(error))
-        finally:
-            self._brokers.discard(broker)
 
     async def _check(self, broker: int, asked: Sequence[_Asked]) -> None:
         """Ask a leader whether it still has what was copied."""
@@ -143,7 +142,7 @@ class Fetcher:
     async def _fetch(self, broker: int, asked: Sequence[_Asked]) -> int:
         """Returns the bytes that were received. A partition whose replicas are slow is left out, so that it does not hold up the others."""
         rate, began_ms = self._mirror.bytes_per_second, self._context.clock.now_ms()
-        max_bytes = max(self._context.memory.part(FETCH_BYTES) // len(self._brokers), FETCH_BYTES_MIN)
+        max_bytes = max(self._context.memory.part(FETCH_BYTES) // self._fetches.running_count, FETCH_BYTES_MIN)
         if rate:
             max_bytes = min(max_bytes, rate // 4 + 1)
         ready = [one for one in asked if one.copy.writer.pending_bytes <= max_bytes]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage
 from broker.metadata.mirrors import Mirror
 from broker.mirror.belongings import Belongings
@@ -31,7 +32,7 @@ class Repeated:
     def __init__(self, context: MirrorContext, work: Callable[[], Awaitable[list[str] | None]]) -> None:
         self._context = context
         self._work = work
-        self._busy = False
+        self._round = OneAtATime(context.tasks.spawn)
         self._next_ms = 0
         self._fine_ms = context.clock.now_ms()
         self.problems: list[str] = []
@@ -41,9 +42,8 @@ class Repeated:
         return self.problems if self._context.clock.now_ms() - self._fine_ms > PATIENCE_MS else []
 
     def maybe_start(self, at_once: bool = False) -> None:
-        if not self._busy and (at_once or self._context.clock.now_ms() >= self._next_ms):
-            self._busy = True
-            self._context.tasks.spawn(self._run())
+        if at_once or self._context.clock.now_ms() >= self._next_ms:
+            self._round.maybe_start(self._run)
 
     async def _run(self) -> None:
         clock = self._context.clock
@@ -53,7 +53,6 @@ class Repeated:
         except (SourceError, KafkaError) as error:
             self.problems = [str(error)]
         finally:
-            self._busy = False
             self._next_ms = clock.now_ms() + min(max(ROUND_MS, REST_FACTOR * (clock.now_ms() - began_ms)), REST_MS_MAX)
         if not self.problems:
             self._fine_ms = clock.now_ms()

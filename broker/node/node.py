@@ -214,7 +214,7 @@ class Node:
 
     def _watch_groups(self, now_ms: int) -> None:
         if self.progress.stage == "ready" and self.progress.member is not None:
-            self.progress.member.consumer_lag.run(now_ms, self.base.tasks)
+            self.progress.member.consumer_lag.run(now_ms)
 
     def _spread(self, now_ms: int) -> None:
         if self._spreading is not None:

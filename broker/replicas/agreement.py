@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.partition.partition import Partition
 from raft.core.replica_id import node_of
 from raft.driver import Driver
@@ -38,15 +39,14 @@ class Agreement:
     """One per node. `removable`: offset of each partition below which no replica has superseded values. `_waiting`: partitions to look at
     in this round."""
 
-    __slots__ = ("_busy", "_driver", "_holders", "_links", "_next_ms", "_tasks", "_waiting", "removable")
+    __slots__ = ("_asking", "_driver", "_holders", "_links", "_next_ms", "_waiting", "removable")
 
     def __init__(self, driver: Driver, links: Links, tasks: Tasks, holders: Callable[[GroupId], frozenset[int]]) -> None:
         """`holders`: see `MetadataImage.holders`."""
         self._holders = holders
         self._driver = driver
         self._links = links
-        self._tasks = tasks
-        self._busy: set[GroupId] = set()
+        self._asking = OneAtATime(tasks.spawn)
         self._next_ms = 0
         self._waiting: list[GroupId] = []
         self.removable: dict[GroupId, int] = {}
@@ -60,14 +60,13 @@ class Agreement:
             for group_id in [group_id for group_id in self.removable if group_id not in partitions]:
                 del self.removable[group_id]
             self._waiting = [group_id for group_id, partition in partitions.items() if partition.config.compacted]
-        while self._waiting and len(self._busy) < ROUNDS_MAX:
+        while self._waiting and self._asking.running_count < ROUNDS_MAX:
             group_id = self._waiting.pop()
             partition, group = partitions.get(group_id), self._driver.groups.get(group_id)
-            if partition is None or not partition.config.compacted or group is None or not group.serving or group_id in self._busy:
+            if partition is None or not partition.config.compacted or group is None or not group.serving:
                 continue
             if group.log.rewritten_offset > self.removable.get(group_id, 0) and len(group.core.membership.members) > 1:
-                self._busy.add(group_id)
-                self._tasks.spawn(self._ask(group))
+                self._asking.maybe_start(partial(self._ask, group), key=group_id)
 
     async def _ask(self, group: RaftGroup) -> None:
         term, members, lowest = group.term, group.core.membership.members, group.log.rewritten_offset
@@ -86,8 +85,6 @@ class Agreement:
                     await self._exchange(node, group.group_id)
         except OSError as error:
             log.debug("%s: a replica did not say how far its log is compacted, asking again later: %s", group.name, error)
-        finally:
-            self._busy.discard(group.group_id)
 
     async def _exchange(self, node: int, group_id: GroupId) -> int:
         """Send the offset that is known here to `node`. Returns its `rewritten_offset`."""

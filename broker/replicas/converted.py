@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
@@ -32,15 +32,12 @@ class ConvertedTopics:
         self._directory = directory
         self._controller = controller
         self._image = image
-        self._tasks = tasks
-        self._busy = False
+        self._attempt = OneAtATime(tasks.spawn)
         self.pending = read_converted(files, directory)
 
     def run(self) -> None:
         """Start an attempt unless one is running. The node's image must be current."""
-        if not self._busy:
-            self._busy = True
-            self._tasks.spawn(self._keep_all())
+        self._attempt.maybe_start(self._keep_all)
 
     async def _keep_all(self) -> None:
         try:
@@ -50,8 +47,6 @@ class ConvertedTopics:
             self.pending = frozenset()
         except KafkaError as error:
             log.error("the retention of topics from data format 1 is not set yet, so this node deletes no records; retrying: %s", error)
-        finally:
-            self._busy = False
 
     async def _keep(self, topic_id: bytes) -> None:
         topic = self._image().topics_by_id.get(topic_id)

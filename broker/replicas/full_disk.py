@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from functools import partial
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.leaders import LeaderTable
 from broker.replicas.group_views import alive_nodes, view_of
 from broker.replicas.leadership import Leadership, transfer_all
@@ -31,7 +32,7 @@ _YES, _NO = b"1", b""
 class FullDisk:
     """One per node. The leadership of `__meta` stays: its few entries always have room."""
 
-    __slots__ = ("_busy", "_driver", "_leaders", "_leadership", "_links", "_next_ms", "_store", "_tasks")
+    __slots__ = ("_driver", "_leaders", "_leadership", "_links", "_next_ms", "_store", "_transfer")
 
     def __init__(self, store: WalStore, driver: Driver, leaders: LeaderTable, leadership: Leadership, links: Links, tasks: Tasks) -> None:
         self._store = store
@@ -39,8 +40,7 @@ class FullDisk:
         self._leaders = leaders
         self._leadership = leadership
         self._links = links
-        self._tasks = tasks
-        self._busy = False
+        self._transfer = OneAtATime(tasks.spawn)
         self._next_ms = 0
 
     async def serve_has_room(self, _sender: int, _payload: bytes) -> bytes:
@@ -49,30 +49,27 @@ class FullDisk:
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second."""
-        if not self._store.disk_full or self._busy or now_ms < self._next_ms:
+        if not self._store.disk_full or self._transfer.is_running() or now_ms < self._next_ms:
             return
         led = [group for group_id, group in self._driver.groups.items() if group_id != META_GROUP and group.serving]
         if led:
-            self._busy, self._next_ms = True, now_ms + RETRY_MS
-            self._tasks.spawn(self._hand_over(led))
+            self._next_ms = now_ms + RETRY_MS
+            self._transfer.maybe_start(partial(self._hand_over, led))
 
     async def _hand_over(self, led: Sequence[RaftGroup]) -> None:
-        try:
-            others = sorted(alive_nodes(self._driver) - {self._driver.identity.node})
-            answers = await asyncio.gather(*map(self._has_room, others))
-            targets = {node for node, has_room in zip(others, answers, strict=True) if has_room}
+        others = sorted(alive_nodes(self._driver) - {self._driver.identity.node})
+        answers = await asyncio.gather(*map(self._has_room, others))
+        targets = {node for node, has_room in zip(others, answers, strict=True) if has_room}
 
-            def with_room(group: RaftGroup) -> int | None:
-                view = view_of(group)
-                fit = sorted(targets & {node_of(replica) for replica in view.caught_up & view.voters})
-                return fit[group.log.partition % len(fit)] if fit and self._store.disk_full else None
+        def with_room(group: RaftGroup) -> int | None:
+            view = view_of(group)
+            fit = sorted(targets & {node_of(replica) for replica in view.caught_up & view.voters})
+            return fit[group.log.partition % len(fit)] if fit and self._store.disk_full else None
 
-            moved = await transfer_all(led, with_room) if targets else []
-            if moved:
-                log.warning("the disk is full: transferring %d leaderships to nodes with free space", len(moved))
-                await self._leadership.hold(moved, self._leaders.leader_of(META_GROUP)[0])
-        finally:
-            self._busy = False
+        moved = await transfer_all(led, with_room) if targets else []
+        if moved:
+            log.warning("the disk is full: transferring %d leaderships to nodes with free space", len(moved))
+            await self._leadership.hold(moved, self._leaders.leader_of(META_GROUP)[0])
 
     async def _has_room(self, node: int) -> bool:
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import LARGE_BATCHES
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
@@ -32,13 +32,12 @@ def space_error(store: WalStore, troubles: Troubles, size_bytes: int) -> KafkaEr
 class LargeBatches:
     """One per node."""
 
-    __slots__ = ("_asking", "_controller", "_image", "_tasks")
+    __slots__ = ("_asking", "_controller", "_image")
 
     def __init__(self, controller: Controller, image: Callable[[], MetadataImage], tasks: Tasks) -> None:
         self._controller = controller
         self._image = image
-        self._tasks = tasks
-        self._asking = False
+        self._asking = OneAtATime(tasks.spawn)
 
     def ask(self) -> KafkaError | None:
         """Why a large batch cannot be appended now, or None. Starts to raise the feature level if only that is missing."""
@@ -47,9 +46,7 @@ class LargeBatches:
             return None
         if any(broker.feature_level < LARGE_BATCHES for broker in image.brokers.values()):
             return KafkaError(ErrorCode.MESSAGE_TOO_LARGE, "nodes of an older version take batches of at most 16 MiB; upgrade all nodes first")
-        if not self._asking:
-            self._asking = True
-            self._tasks.spawn(self._raise_level())
+        self._asking.maybe_start(self._raise_level)
         return KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the cluster is switching on batches above 16 MiB; nothing was appended, retry")
 
     async def _raise_level(self) -> None:
@@ -57,5 +54,3 @@ class LargeBatches:
             await self._controller.submit(UseLevel(LARGE_BATCHES), INTERNAL_TIMEOUT_MS)
         except KafkaError as error:
             log.debug("large batches are not allowed yet: %s", error)
-        finally:
-            self._asking = False

@@ -5,11 +5,12 @@ It has ranges for long compacted logs (docs/adr/0067), and references for large 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RANGES
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
@@ -44,26 +45,26 @@ class _Marking:
 class RangeSwitch:
     """One per node. `_seen`: completed compactions and logs with gap frames when the logs were last looked at."""
 
-    __slots__ = ("_busy", "_controller", "_disk", "_image", "_next_ms", "_seen", "_store", "_tasks", "_wanted")
+    __slots__ = ("_controller", "_disk", "_image", "_next_ms", "_seen", "_step", "_store", "_wanted")
 
     def __init__(self, store: WalStore, disk: Disk, controller: Controller, image: Callable[[], MetadataImage], tasks: Tasks) -> None:
         self._store = store
         self._disk = disk
         self._controller = controller
         self._image = image
-        self._tasks = tasks
-        self._busy = self._wanted = False
+        self._step = OneAtATime(tasks.spawn)
+        self._wanted = False
         self._next_ms = 0
         self._seen = 0, 0
 
     def run(self, now_ms: int, partitions: Iterable[Partition], passes: int) -> None:
         """`passes`: compactions that this node has completed."""
         access, image = self._store.access, self._image()
-        if access.ranges or self._busy or now_ms < self._next_ms:
+        if access.ranges or self._step.is_running() or now_ms < self._next_ms:
             return
         if image.feature_level >= RANGES:
-            self._busy, self._next_ms = True, now_ms + RETRY_MS
-            self._disk.submit_read(_Marking(self._store, []), self._marked)
+            self._next_ms = now_ms + RETRY_MS
+            self._step.maybe_start(self._mark)
             return
         if self._seen != (seen := (passes, len(access.with_gaps))):
             self._seen = seen
@@ -71,8 +72,8 @@ class RangeSwitch:
             self._wanted = any(one.last_index - one.first_index >= ENTRIES_MIN for one in logs)
         wanted = self._wanted or self._store.write_once.missed_bytes > MISSED_MIN * self._store.settings.write_once_bytes
         if wanted and all(broker.feature_level >= RANGES for broker in image.brokers.values()):
-            self._busy, self._next_ms = True, now_ms + RETRY_MS
-            self._tasks.spawn(self._raise_level())
+            self._next_ms = now_ms + RETRY_MS
+            self._step.maybe_start(self._raise_level)
 
     async def _raise_level(self) -> None:
         try:
@@ -81,11 +82,11 @@ class RangeSwitch:
             self._next_ms = 0
         except KafkaError as error:
             log.debug("ranges are not allowed yet: %s", error)
-        finally:
-            self._busy = False
 
-    def _marked(self, error: BaseException | None) -> None:
-        self._busy = False
+    async def _mark(self) -> None:
+        marked: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+        self._disk.submit_read(_Marking(self._store, []), marked.set_result)
+        error = await asyncio.shield(marked)  # the disk calls back even if this task is cancelled
         self._store.access.ranges = error is None
         if error is not None:
             log.error("the format file of the data directory cannot be updated, so data format 3 is not used yet; retrying: %s", error)

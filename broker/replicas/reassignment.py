@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from broker.io.links import Links
 from broker.io.steps import CHANGE, Steps
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.metadata.planning.reconciler import plan_partition
@@ -47,7 +48,7 @@ class _Settled(NamedTuple):
 class Reassignments:
     """One per node. Invariant: at most one task per group is running."""
 
-    __slots__ = ("_busy", "_controller", "_driver", "_image", "_leadership", "_links", "_replicas", "_seen", "_settled", "_tasks")
+    __slots__ = ("_controller", "_driver", "_image", "_leadership", "_links", "_removals", "_replicas", "_reports", "_seen", "_settled")
 
     def __init__(
         self,
@@ -64,10 +65,10 @@ class Reassignments:
         self._controller = controller
         self._image = image
         self._links = links
-        self._tasks = tasks
+        self._reports = OneAtATime(tasks.spawn)
+        self._removals = OneAtATime(partial(tasks.spawn, essential=True))
         self._seen: object = None
         self._settled: dict[GroupId, _Settled] = {}
-        self._busy: set[GroupId] = set()
 
     def is_settled(self, group: RaftGroup) -> bool:
         """Whether the group had the assigned members when `lead` saw it last."""
@@ -77,7 +78,7 @@ class Reassignments:
         """Do the next step of those groups that this node leads. Called about twice a second while the node serves."""
         image = self._image()
         for group in groups:
-            if group.serving and group.group_id != META_GROUP and group.group_id not in self._busy:
+            if group.serving and group.group_id != META_GROUP and not self._has_task(group.group_id):
                 self._lead(group, image)
 
     def remove_moved(self) -> Steps[None]:
@@ -88,9 +89,12 @@ class Reassignments:
             self._settled = {group: settled for group, settled in self._settled.items() if group[:16] in image.topics_by_id}
         own = [key for key in image.removals if key[1] == self._replicas.node]
         for key in own:
-            if key[0] not in self._busy and (replica := self._image().removals.get(key)) is not None:
+            if not self._has_task(key[0]) and (replica := self._image().removals.get(key)) is not None:
                 self._remove(key[0], replica)
             yield 5 * CHANGE
+
+    def _has_task(self, group_id: GroupId) -> bool:
+        return self._reports.is_running(group_id) or self._removals.is_running(group_id)
 
     # On the leader of a group
 
@@ -107,8 +111,8 @@ class Reassignments:
         assigned = frozenset(image.replica_id(broker, group.group_id) for broker in partition.replicas)
         if not view.changing and not view.learners and view.voters == assigned:
             if partition.original or partition.leaving:
-                self._busy.add(group.group_id)
-                self._tasks.spawn(self._settle(group.group_id, image.topics_by_id[group.group_id[:16]], partition))
+                topic = image.topics_by_id[group.group_id[:16]]
+                self._reports.maybe_start(partial(self._settle, topic, partition), key=group.group_id)
             else:
                 self._settled[group.group_id] = now
             return
@@ -116,14 +120,12 @@ class Reassignments:
         if step is not None:
             self._leadership.carry_out(step)
 
-    async def _settle(self, group_id: GroupId, topic: TopicImage, partition: PartitionImage) -> None:
+    async def _settle(self, topic: TopicImage, partition: PartitionImage) -> None:
         try:
             await self._controller.settle_reassignment(topic.topic_id, partition.partition, partition.replicas)
             log.info("%s-%d: reassignment complete, replicas %s", topic.name, partition.partition, list(partition.replicas))
         except KafkaError as error:
             log.debug("%s-%d: reporting the end of the reassignment failed, retrying: %s", topic.name, partition.partition, error)
-        finally:
-            self._busy.discard(group_id)
 
     async def serve_is_member(self, _sender: int, payload: bytes) -> bytes:
         """Serves METHOD_IS_MEMBER on the leader: a group (20 bytes) and a replica id (8 bytes)."""
@@ -155,11 +157,9 @@ class Reassignments:
         if group is not None and group.core.replica <= replica:
             leader, _ = replicas.leaders.leader_of(group_id)
             if leader not in (-1, replicas.node):
-                self._busy.add(group_id)
-                self._tasks.spawn(self._ask_and_delete(group_id, replica, leader), essential=True)
+                self._removals.maybe_start(partial(self._ask_and_delete, group_id, replica, leader), key=group_id)
         elif not replicas.store.is_removing(group_id):
-            self._busy.add(group_id)
-            self._tasks.spawn(self._confirm(group_id))
+            self._reports.maybe_start(partial(self._confirm, group_id), key=group_id)
 
     async def _ask_and_delete(self, group_id: GroupId, replica: int, leader: int) -> None:
         try:
@@ -168,13 +168,9 @@ class Reassignments:
                 self._replicas.remove(group_id, "it was moved away by a reassignment")
         except OSError as error:
             log.debug("asking node %d about the membership of a removed replica failed, retrying: %s", leader, error)
-        finally:
-            self._busy.discard(group_id)
 
     async def _confirm(self, group_id: GroupId) -> None:
         try:
             await self._controller.confirm_removals([group_id])
         except KafkaError as error:
             log.debug("reporting the removal of a replica failed, retrying: %s", error)
-        finally:
-            self._busy.discard(group_id)

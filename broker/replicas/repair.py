@@ -12,9 +12,10 @@ import logging
 import os
 import shutil
 from collections.abc import Callable
+from functools import partial
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.replicas.reassignment import METHOD_IS_MEMBER
@@ -106,7 +107,7 @@ class DamagedFiles:
 class Repair:
     """One per node. Invariant: at most one task per group is running."""
 
-    __slots__ = ("_busy", "_controller", "_files", "_image", "_links", "_next_ms", "_replicas", "_tasks")
+    __slots__ = ("_controller", "_files", "_image", "_links", "_next_ms", "_repairs", "_replicas")
 
     def __init__(
         self,
@@ -121,27 +122,23 @@ class Repair:
         self._controller = controller
         self._image = image
         self._links = links
-        self._tasks = tasks
         self._files = files
-        self._busy: set[GroupId] = set()
+        self._repairs = OneAtATime(partial(tasks.spawn, essential=True))
         self._next_ms: dict[GroupId, int] = {}
 
     def run(self, now_ms: int) -> None:
         """Start the repair of damaged replicas, with a pause of RETRY_MS between attempts. Called about twice a second."""
         for group_id in self._replicas.store.quarantined:
             group = self._replicas.groups.get(group_id)
-            if group is not None and group_id not in self._busy and now_ms >= self._next_ms.get(group_id, 0):
+            if group is not None and not self._repairs.is_running(group_id) and now_ms >= self._next_ms.get(group_id, 0):
                 self._next_ms[group_id] = now_ms + RETRY_MS
-                self._busy.add(group_id)
-                self._tasks.spawn(self._refill(group), essential=True)
+                self._repairs.maybe_start(partial(self._refill, group), key=group_id)
 
     async def _refill(self, group: RaftGroup) -> None:
         try:
             await self._rebuild(group)
         except (KafkaError, OSError) as error:
             log.warning("%s: rebuilding the damaged replica failed, retrying: %s", group.name, error)
-        finally:
-            self._busy.discard(group.group_id)
 
     async def _rebuild(self, group: RaftGroup) -> None:
         replicas, group_id, old = self._replicas, group.group_id, group.core.replica

@@ -11,7 +11,7 @@ import logging
 from collections import Counter
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.replicas.disk_race import FACTOR, SLOW_MS, choose_groups, race, successors
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.leadership import HOLD_MS, Leadership, transfer_all
@@ -75,13 +75,13 @@ class SlowDisk:
         self._leadership = leadership
         self._memory = memory
         self._links = links
-        self._tasks = tasks
         self._troubles = troubles
         self.probation = Probation()
         self._checked_ms = self._clock.now_ms()
         self._flush_ms = 0  # longest flush of the last check that saw any
         self._winners: dict[int, int] = {}  # the same for the nodes that have won the last race
-        self._racing = self._announcing = False
+        self._racing = OneAtATime(tasks.spawn)
+        self._announcing = OneAtATime(tasks.spawn)
         self._rest_until_ms = self._drawn_ms = 0
         self._held = (NEVER, 0)  # term of `__meta` in which its leader holds our groups, and when to ask it again
 
@@ -103,9 +103,8 @@ class SlowDisk:
         suspect = flush_ms >= SUSPECT_MS or min(flush_ms, self._flush_ms) >= SLOW_MS
         resting = now_ms < self._rest_until_ms and flush_ms < FACTOR * self._drawn_ms
         self._flush_ms = flush_ms
-        if suspect and not (resting or self._racing):
-            self._racing = True
-            self._tasks.spawn(self._compare())
+        if suspect and not resting:
+            self._racing.maybe_start(self._compare)
 
     def _publish(self) -> None:
         """Pass the state on to elections, back-pressure and the other nodes."""
@@ -115,9 +114,8 @@ class SlowDisk:
             self._troubles.clear(LIMPING)
         driver.context.limping = self.limping
         self._memory.set_drained(self.limping and not self._leads())
-        if self.limping and not self._announcing:
-            self._announcing = True
-            self._tasks.spawn(self._announce())
+        if self.limping:
+            self._announcing.maybe_start(self._announce)
 
     def _hangs(self) -> bool:
         return self._driver.flushing.running_ms >= HUNG_MS
@@ -129,22 +127,19 @@ class SlowDisk:
         return alive_nodes(self._driver) - {self._driver.identity.node}
 
     async def _compare(self) -> None:
-        try:
-            lost_ms = draws = 0
-            while groups := choose_groups(self._driver.groups.values(), self._peers()):
-                own_ms, winners = await race(groups, self._driver)
-                if winners:
-                    lost_ms, draws = lost_ms + min(own_ms, LOSING_MS // 3), 0
-                else:
-                    lost_ms, draws = max(lost_ms - 2 * SLOW_MS, 0), draws + 1
-                if lost_ms >= LOSING_MS or (winners and self._hangs()):
-                    await self._hand_over(winners)
-                    return
-                if draws == DRAWS_MAX:
-                    self._rest_until_ms, self._drawn_ms = self._clock.now_ms() + REST_MS + FACTOR * own_ms, max(own_ms, SLOW_MS)
-                    return
-        finally:
-            self._racing = False
+        lost_ms = draws = 0
+        while groups := choose_groups(self._driver.groups.values(), self._peers()):
+            own_ms, winners = await race(groups, self._driver)
+            if winners:
+                lost_ms, draws = lost_ms + min(own_ms, LOSING_MS // 3), 0
+            else:
+                lost_ms, draws = max(lost_ms - 2 * SLOW_MS, 0), draws + 1
+            if lost_ms >= LOSING_MS or (winners and self._hangs()):
+                await self._hand_over(winners)
+                return
+            if draws == DRAWS_MAX:
+                self._rest_until_ms, self._drawn_ms = self._clock.now_ms() + REST_MS + FACTOR * own_ms, max(own_ms, SLOW_MS)
+                return
 
     def _limp(self, winners: dict[int, int]) -> None:
         self._winners = winners
@@ -170,12 +165,9 @@ class SlowDisk:
 
     async def _announce(self) -> None:
         """Report to all nodes that this one limps, because any of them may become the leader of `__meta`."""
-        try:
-            while self.limping:
-                self._leadership.avoid(self._driver.identity.node)
-                await asyncio.gather(asyncio.sleep(ANNOUNCE_MS / 1000), *map(self._announce_to, sorted(self._peers())))
-        finally:
-            self._announcing = False
+        while self.limping:
+            self._leadership.avoid(self._driver.identity.node)
+            await asyncio.gather(asyncio.sleep(ANNOUNCE_MS / 1000), *map(self._announce_to, sorted(self._peers())))
 
     async def _announce_to(self, node: int) -> None:
         try:

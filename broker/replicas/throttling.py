@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 from broker.io.links import Links
 from broker.io.steps import LOOK, Steps, run_steps
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.partition.partition import Partition
 from broker.replicas.move_limits import MoveLimits
 from broker.settings import int_setting
@@ -63,7 +64,6 @@ class Throttling:
         "_moves",
         "_partitions",
         "_settings",
-        "_tasks",
     )
 
     def __init__(
@@ -81,10 +81,9 @@ class Throttling:
         self._partitions = partitions
         self._settings = settings
         self._links = links
-        self._tasks = tasks
         self._limits: dict[int, RateLimit] = {}
         self._askers: dict[int, int] = {}
-        self._asking: set[int] = set()
+        self._asking = OneAtATime(tasks.spawn)
         self._listed: set[GroupId] = set()
         self._due: list[GroupId] = []
         self._followers: set[int] = set()
@@ -168,9 +167,7 @@ class Throttling:
     # -- the share of a follower's rate -------------------------------------------------------------------------------
 
     def _ask(self, node: int) -> None:
-        if node not in self._asking:
-            self._asking.add(node)
-            self._tasks.spawn(self._ask_share(node))
+        self._asking.maybe_start(partial(self._ask_share, node), key=node)
 
     async def _ask_share(self, node: int) -> None:
         try:
@@ -179,8 +176,6 @@ class Throttling:
                 self._limits[node].set_rate(share, self._driver.clock.now_ms())
         except OSError as error:
             log.debug("node %d did not say how fast it may be copied to, asking again later: %s", node, error)
-        finally:
-            self._asking.discard(node)
 
     async def serve_share(self, sender: int, _payload: bytes) -> bytes:
         """Serves METHOD_SHARE: bytes per second (8 bytes) that the sender may copy to this node."""

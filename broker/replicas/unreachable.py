@@ -7,10 +7,11 @@ leader in metadata. While a peer is unreachable, the other peers are asked which
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from struct import Struct
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.leaders import LeaderTable
 from wal.entry import GroupId
 
@@ -26,7 +27,7 @@ _HEARD = b"\x01"
 class UnreachableLeaders:
     """One per node. `alive()`: this node and its reachable peers. `known()`: all peers."""
 
-    __slots__ = ("_alive", "_asked", "_asking", "_known", "_leaders", "_links", "_missing", "_next_ms", "_reported", "_tasks")
+    __slots__ = ("_alive", "_asked", "_asking", "_known", "_leaders", "_links", "_missing", "_next_ms", "_reported")
 
     def __init__(
         self, leaders: LeaderTable, alive: Callable[[], frozenset[int]], known: Callable[[], frozenset[int]], links: Links, tasks: Tasks
@@ -35,8 +36,7 @@ class UnreachableLeaders:
         self._alive = alive
         self._known = known
         self._links = links
-        self._tasks = tasks
-        self._asking = False
+        self._asking = OneAtATime(tasks.spawn)
         self._missing: frozenset[int] = frozenset()
         self._asked: frozenset[int] = frozenset()
         self._reported: set[int] = set()  # nodes whose leaderships others were asked for, until they respond again
@@ -52,20 +52,16 @@ class UnreachableLeaders:
         missing = before & self._missing
         if not missing:
             self._asked = missing
-        if missing and not self._asking and len(self._known()) > 1 and (missing != self._asked or now_ms >= self._next_ms):
-            self._asking = True
+        if missing and not self._asking.is_running() and len(self._known()) > 1 and (missing != self._asked or now_ms >= self._next_ms):
             self._asked, self._next_ms = missing, now_ms + ASK_AGAIN_MS
-            self._tasks.spawn(self._ask(missing))
+            self._asking.maybe_start(partial(self._ask, missing))
 
     async def _ask(self, missing: frozenset[int]) -> None:
-        try:
-            for node in sorted(missing):
-                led = await self._ask_for(node)
-                if node not in self._alive():  # else it reports its leaderships itself again
-                    self._leaders.report(node, led)
-                    self._reported.add(node)
-        finally:
-            self._asking = False
+        for node in sorted(missing):
+            led = await self._ask_for(node)
+            if node not in self._alive():  # else it reports its leaderships itself again
+                self._leaders.report(node, led)
+                self._reported.add(node)
 
     async def _ask_for(self, node: int) -> dict[GroupId, int]:
         """Groups that `node` leads, with their terms, from the first peer that can reach it."""

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from itertools import islice
 
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import Controller, sleep
 from broker.metadata.operations.operations import NewTopic
@@ -45,29 +45,23 @@ class DeadLetters:
         self._partitions = partitions
         self._controller = controller
         self._peers = peers
-        self._tasks = tasks
         self._due: dict[Queue, None] = {}
         self._resting: set[Queue] = set()
-        self._running = False
+        self._writing = OneAtATime(tasks.spawn)
         self._append = Call(peers, "share.letters", tuple[bytes, bytes], int, self._serve_append)
 
     def add(self, queue: Queue) -> None:
         if queue not in self._resting:
             self._due[queue] = None
-            if not self._running:
-                self._running = True
-                self._tasks.spawn(self._run())
+            self._writing.maybe_start(self._run)
 
     async def _run(self) -> None:
-        try:
-            while self._due:
-                queue = next(iter(self._due))
-                del self._due[queue]
-                if queue.open and queue.ledger.waiting.dead:
-                    await self._attempt(queue)
-                await sleep(self._context.clock, 0)
-        finally:
-            self._running = False
+        while self._due:
+            queue = next(iter(self._due))
+            del self._due[queue]
+            if queue.open and queue.ledger.waiting.dead:
+                await self._attempt(queue)
+            await sleep(self._context.clock, 0)
 
     async def _attempt(self, queue: Queue) -> None:
         try:

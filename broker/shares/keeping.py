@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from broker.io.tasks import Tasks
+from functools import partial
+
+from broker.io.tasks import OneAtATime, Tasks
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.freshness import Freshness
@@ -20,8 +22,7 @@ class Keeper:
     def __init__(self, context: ShareContext, freshness: Freshness, tasks: Tasks) -> None:
         self._context = context
         self._freshness = freshness
-        self._tasks = tasks
-        self._asking: set[GroupId] = set()
+        self._asking = OneAtATime(tasks.spawn)
         self._confirmed: dict[GroupId, int] = {}
 
     def allowed(self, partition: Partition, offset: int) -> int:
@@ -30,9 +31,7 @@ class Keeper:
         harmless = max(min([offset, *starts.values()]), partition.log_start_offset)
         if offset <= harmless or self._context.clock.now_ms() < self._confirmed.pop(partition.group_id, 0):
             return offset
-        if partition.group_id not in self._asking:
-            self._asking.add(partition.group_id)
-            self._tasks.spawn(self._confirm(partition.group_id))
+        self._asking.maybe_start(partial(self._confirm, partition.group_id), key=partition.group_id)
         return harmless
 
     async def _confirm(self, partition_id: GroupId) -> None:
@@ -42,8 +41,6 @@ class Keeper:
         except KafkaError as error:
             context.troubles.report(WAITING, f"expired records of share groups are not deleted: {error}")
             return
-        finally:
-            self._asking.remove(partition_id)
         now_ms = context.clock.now_ms()
         self._confirmed = {one: until_ms for one, until_ms in self._confirmed.items() if until_ms > now_ms} | {partition_id: now_ms + FRESH_MS}
         context.node.check_retention(partition_id)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.coordinators import Coordinators
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
 from broker.settings.share_groups import reset_duration_ms
@@ -46,16 +46,14 @@ class Starter:
         self._context = context
         self._coordinators = coordinators
         self._peers = peers
-        self._tasks = tasks
-        self._running: set[tuple[PartitionQueues, str]] = set()
+        self._starts = OneAtATime(tasks.spawn)
         self._reads = Call(peers, "share.reads", tuple[str, bytes], int, self._serve_reads)
 
     def start(self, queues: PartitionQueues, group: str) -> None:
         """The waiters of `queues` are woken when it has succeeded or can be tried again."""
         arrival = self._arrive(queues.partition, group)
-        if (queues, group) not in self._running and len(self._running) < RUNNING_MAX:
-            self._running.add((queues, group))
-            self._tasks.spawn(self._start(queues, group, arrival))
+        if self._starts.running_count < RUNNING_MAX:
+            self._starts.maybe_start(partial(self._start, queues, group, arrival), key=(queues, group))
 
     def _arrive(self, partition: Partition, group: str) -> _Arrival:
         arrivals, now_ms = self._arrivals, self._context.clock.now_ms()
@@ -83,8 +81,6 @@ class Starter:
         except KafkaError as error:
             self._context.report(BLOCKED, "share group %r cannot begin to read %s-%d yet: %s", group, partition.topic, partition.index, error)
             await sleep(self._context.clock, RETRY_MS)
-        finally:
-            self._running.remove((queues, group))
         queues.waiters.wake()
 
     async def _first_offset(self, partition: Partition, group: str, arrival: _Arrival) -> int:

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage, TrashedTopic
 from broker.metadata.operations.operations import EmptyTrash, RestoreTopic
 from broker.node.health.health import Health
@@ -44,7 +46,7 @@ class DeletedTopics:
         self._health = health
         self._next_ms = 0
         self._next_early_ms = 0
-        self._busy = False
+        self._emptying = OneAtATime(base.tasks.spawn)
 
     def listed(self) -> Sequence[Json]:
         """The topics that can be restored, those that were deleted first at the top."""
@@ -82,7 +84,7 @@ class DeletedTopics:
     def run(self, now_ms: int) -> None:
         """Called about twice a second on every node."""
         trash = self._base.image().trash
-        if not trash or self._busy or now_ms < self._next_ms or not self._base.machine.serving:
+        if not trash or self._emptying.is_running() or now_ms < self._next_ms or not self._base.machine.serving:
             return
         self._next_ms = now_ms + CHECK_EVERY_MS
         oldest_ms = self._health.usual_time_ms() - int_setting(self._base.settings, KEEP_DELETED)
@@ -91,8 +93,7 @@ class DeletedTopics:
             ended, self._next_early_ms = (early.topic_id,), now_ms + SPACE_SHOWN_MS
             log.warning("a disk is nearly full: deleting the data of the deleted topic %s early", early.name)
         if ended:
-            self._busy = True
-            self._base.tasks.spawn(self._empty(ended))
+            self._emptying.maybe_start(partial(self._empty, ended))
 
     def short_of_disk(self) -> set[int]:
         return {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT and problem.node_id is not None}
@@ -108,5 +109,3 @@ class DeletedTopics:
             await self._base.controller.submit(EmptyTrash(topic_ids), CHANGE_TIMEOUT_MS)
         except KafkaError as error:
             log.debug("deleting the data of %d topics failed, retrying: %s", len(topic_ids), error)
-        finally:
-            self._busy = False

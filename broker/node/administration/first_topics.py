@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.operations.topics import NewTopic
 from broker.node.parts.base import NodeBase
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -22,12 +23,12 @@ class FirstTopics:
             for name, partitions, replicas, policy in base.config.first_topics
         ]
         self._warned: set[tuple[str, ErrorCode]] = set()
-        self._busy = False
+        self._attempt = OneAtATime(base.tasks.spawn)
         self._next_ms = 0
 
     def run(self, now_ms: int) -> None:
-        if self._left and not self._busy and now_ms >= self._next_ms:
-            self._base.tasks.spawn(self.create())
+        if self._left and now_ms >= self._next_ms:
+            self._attempt.maybe_start(self.create)
 
     async def create(self) -> None:
         """One attempt."""
@@ -35,13 +36,12 @@ class FirstTopics:
         self._left = [topic for topic in self._left if topic.name not in base.image().topics]
         if not self._left:
             return
-        self._busy = True
         try:
             results = [(one.error, one.message) for one in await base.controller.create_topics(self._left, TIMEOUT_MS, False)]
         except KafkaError as error:
             results = [(error.code, error.message)] * len(self._left)
         finally:
-            self._busy, self._next_ms = False, base.clock.now_ms() + RETRY_MS
+            self._next_ms = base.clock.now_ms() + RETRY_MS
         done = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
         failed = [(topic, code, why) for topic, (code, why) in zip(self._left, results, strict=True) if code not in done]
         self._left = [topic for topic, _, _ in failed]

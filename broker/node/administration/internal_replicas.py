@@ -9,9 +9,11 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage, PartitionImage
 from broker.metadata.operations.reassignments import AlterReassignments, Reassignment
 from broker.metadata.planning.redundancy import SAFE_REPLICAS, count_nodes, widened
@@ -42,7 +44,7 @@ class InternalReplicas:
         self._health = health
         self._seen = MetadataImage()
         self._short: list[tuple[str, PartitionImage, int]] = []
-        self._busy = False
+        self._request = OneAtATime(base.tasks.spawn)
         self._next_ms = 0
 
     def run(self, now_ms: int) -> None:
@@ -50,12 +52,11 @@ class InternalReplicas:
         base, image = self._base, self._base.image()
         if image is not self._seen:
             self._note_changes(image, now_ms)
-        if not self._short or self._busy or now_ms < self._next_ms or not base.machine.serving or running_task(image):
+        if not self._short or self._request.is_running() or now_ms < self._next_ms or not base.machine.serving or running_task(image):
             return
         moving = sum(bool(one.original) for _, one in _partitions(image))
         if moves := tuple(islice(self._moves(image), max(0, AT_A_TIME - moving))):
-            self._busy = True
-            base.tasks.spawn(self._begin(moves, now_ms))
+            self._request.maybe_start(partial(self._begin, moves, now_ms))
 
     def _note_changes(self, image: MetadataImage, now_ms: int) -> None:
         seen, self._seen = self._seen, image
@@ -90,8 +91,6 @@ class InternalReplicas:
             failure = next((item.message for item in result.items if item.error), None)
         except KafkaError as error:
             failure = error.message
-        finally:
-            self._busy = False
         if failure is None:
             log.info("Adding replicas to %s, for their configured replication factor", names)
         else:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE, running_task
 from broker.node.administration.movement import Json, Movement
@@ -39,7 +41,7 @@ class Spreading:
         self._movement = movement
         self._seen = base.image()
         self._due = False
-        self._busy = False
+        self._planning = OneAtATime(base.tasks.spawn)
         self._calm_ms = 0
 
     def run(self, now_ms: int) -> None:
@@ -48,7 +50,7 @@ class Spreading:
         self._note_changes(image, now_ms)
         if not self._due:
             base.troubles.clear(POSTPONED)
-        if not self._due or self._busy:
+        if not self._due or self._planning.is_running():
             return
         after_ms = int_setting(base.settings, REBALANCE_AFTER)
         if after_ms < 0:
@@ -56,8 +58,8 @@ class Spreading:
         elif not self._is_calm(image):
             self._calm_ms = now_ms
         elif now_ms >= self._calm_ms + after_ms + (0 if base.machine.serving else FOLLOWERS_LATER_MS):
-            self._busy, self._calm_ms = True, now_ms
-            base.tasks.spawn(self._rebalance(image))
+            self._calm_ms = now_ms
+            self._planning.maybe_start(partial(self._rebalance, image))
 
     def _is_calm(self, image: MetadataImage) -> bool:
         if running_task(image) or image.brokers.keys() - self._health.alive() or any(one.code in OBSTACLES for one in self._health.problems()):
@@ -98,5 +100,3 @@ class Spreading:
             log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: kraft-ctl task cancel %s", len(moves), task["id"])
         except Refused as refused:
             log.info("The nodes have changed, but the rebalance is postponed: %s", refused)
-        finally:
-            self._busy = False

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import BeginMoves, EndTask
 from broker.metadata.planning.balance import moves_away, plan_without
@@ -62,7 +64,7 @@ class TaskRunner:
         self._member = member
         self._notes = notes
         self._restart = restart
-        self._busy = False
+        self._advancing = OneAtATime(base.tasks.spawn)
         base.links.serve(METHOD_UNSETTLED, self._serve_unsettled)
         base.links.serve(METHOD_RESTART, self._serve_restart)
 
@@ -72,9 +74,8 @@ class TaskRunner:
         task = running_task(image) if self._base.machine.serving else None
         if task is None:
             self._notes.clear()
-        elif not self._busy:
-            self._busy = True
-            self._base.tasks.spawn(self._advance(image, task))
+        else:
+            self._advancing.maybe_start(partial(self._advance, image, task))
 
     async def _advance(self, image: MetadataImage, task: TaskImage) -> None:
         """Take the next step of a task. Errors are noted, and the step is repeated."""
@@ -84,8 +85,6 @@ class TaskRunner:
             note = error.message
         except OSError as error:
             note = f"a node did not answer: {error or type(error).__name__}"
-        finally:
-            self._busy = False
         if note and note != self._notes.get(task.task_id):
             log.info("Task %d, %s: %s", task.task_id, task.what, note)
         self._notes[task.task_id] = note

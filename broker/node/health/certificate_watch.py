@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from broker.config import NodeConfig, TlsConfig
+from broker.io.tasks import OneAtATime, Spawn
 from broker.network.tls import why_unusable
 from broker.node.health.problems import DEGRADED, Problem, utc
 
@@ -57,9 +58,10 @@ class _Watched:
 class CertificateWatch:
     """Reads on a thread. What a port loads only at the start is read once, so a renewed file does not hide the old certificate."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, spawn: Spawn) -> None:
         self._node_id = config.node_id
-        self._next_ms: float = 0
+        self._next_ms = 0
+        self._reading = OneAtATime(spawn)
         self._watched: list[_Watched] = []
         for via in config.open_listeners:
             self._add(f"listener {via.name}" if via.name else "the Kafka port", via.tls, reloads=True)
@@ -79,14 +81,10 @@ class CertificateWatch:
             with suppress(OSError, ValueError):  # the port reports such a file, and keeps the old certificate
                 one.read()
 
-    def run(self, now_ms: int, spawn: Callable[..., None]) -> None:
-        if self._watched and now_ms >= self._next_ms:
-            self._next_ms = float("inf")
-            spawn(self._read(now_ms))
-
-    async def _read(self, now_ms: int) -> None:
-        await asyncio.to_thread(self.read)
-        self._next_ms = now_ms + READ_EVERY_MS
+    def run(self, now_ms: int) -> None:
+        if self._watched and now_ms >= self._next_ms and not self._reading.is_running():
+            self._next_ms = now_ms + READ_EVERY_MS
+            self._reading.maybe_start(partial(asyncio.to_thread, self.read))
 
     def problems(self, wall_ms: int) -> list[Problem]:
         found = []

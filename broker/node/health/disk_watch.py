@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable
+from functools import partial
 
 from broker.io.recent import RecentMaximum
+from broker.io.tasks import OneAtATime, Spawn
 from broker.node.health.problems import DEGRADED, Problem, disk_problem
 from wal.api import WalStore
 from wal.filesystem import FileSystem
@@ -18,13 +19,13 @@ SLOW_MS = 1_000
 class DiskWatch:
     """Measures on a thread, because a disk that hangs would stop the event loop. `slowest_flush`: in ms, of the last minute."""
 
-    def __init__(self, files: FileSystem, directory: str, store: WalStore, slowest_flush: RecentMaximum) -> None:
+    def __init__(self, files: FileSystem, directory: str, store: WalStore, slowest_flush: RecentMaximum, spawn: Spawn) -> None:
         self._files = files
         self._directory = directory
         self._store = store
         self._slowest_flush = slowest_flush
         self._next_ms = 0
-        self._measuring = False
+        self._measuring = OneAtATime(spawn)
         self._error = ""
         self.free_bytes = self.total_bytes = 0
         self.measure()
@@ -39,16 +40,10 @@ class DiskWatch:
         else:
             self._error = ""
 
-    def run(self, now_ms: int, spawn: Callable[..., None]) -> None:
-        if now_ms >= self._next_ms and not self._measuring:
-            self._next_ms, self._measuring = now_ms + MEASURE_EVERY_MS, True
-            spawn(self._measure())
-
-    async def _measure(self) -> None:
-        try:
-            await asyncio.to_thread(self.measure)
-        finally:
-            self._measuring = False
+    def run(self, now_ms: int) -> None:
+        if now_ms >= self._next_ms and not self._measuring.is_running():
+            self._next_ms = now_ms + MEASURE_EVERY_MS
+            self._measuring.maybe_start(partial(asyncio.to_thread, self.measure))
 
     def problems(self, flushing_ms: int, pause_ms: int) -> list[Problem]:
         """`flushing_ms`: how long the running fsync has taken so far. `pause_ms`: longest pause of the event loop in the last minute. The end of an

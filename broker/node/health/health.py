@@ -59,9 +59,9 @@ class Health:
         self._progress = progress
         self._notes = notes
         self.local_tasks = LocalTasks(base)
-        self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush)
+        self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
-        self._certificates = CertificateWatch(base.config)
+        self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self.replacement: Replacement | None = None  # while the node serves
@@ -72,8 +72,8 @@ class Health:
     def run(self, now_ms: int) -> None:
         """Watch the disk and the other nodes, and log problems. Called about twice a second."""
         self._base.troubles.tick(now_ms)
-        self.disk.run(now_ms, self._base.tasks.spawn)
-        self._certificates.run(now_ms, self._base.tasks.spawn)
+        self.disk.run(now_ms)
+        self._certificates.run(now_ms)
         if self._progress.member is not None:
             self.neighbours.run(now_ms, self.leader_id())
         if self._progress.stage == "ready":

@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Sequence
+from functools import partial
 
 import msgspec
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import CancelTask, StartTask
 from broker.metadata.planning.replacement import plan_replacement, replicas_on
@@ -98,7 +100,7 @@ class Replacement:
         self._driver = driver
         self._disk = disk
         self._absences = Absences()
-        self._busy = False
+        self._change = OneAtATime(base.tasks.spawn)
         self._next_ms = 0
         self._next_plan_ms = 0
         self.problems: Sequence[Problem] = ()
@@ -110,21 +112,21 @@ class Replacement:
         self._absences.update(now_ms, image.brokers.keys(), alive_nodes(self._driver))
         if not base.machine.serving:
             self.problems = ()
-        elif not self._busy and now_ms >= self._next_ms:
+        elif not self._change.is_running() and now_ms >= self._next_ms:
             self._next_ms = now_ms + CHECK_EVERY_MS
             after_ms = int_setting(base.settings, REPLACE_AFTER)
             away = self._absences.longer_than(after_ms, now_ms) if after_ms > 0 else []
             task = running_task(image)
             if task is not None and task.kind == REPLACE:
                 if ending := self._why_end(image, task, away):
-                    self._spawn_ending(task, *ending)
+                    self._change.maybe_start(partial(self._end, task, *ending))
                 return
             due = [node for node in away if not self._was_cancelled(image, node, after_ms) and (task is None or task.node_id != node)]
             if not due:
                 self.problems, self._next_plan_ms = (), 0
             elif now_ms >= self._next_plan_ms:
-                self._busy, self._next_plan_ms = True, now_ms + PLAN_EVERY_MS
-                base.tasks.spawn(self._replace_one(image, due, task))
+                self._next_plan_ms = now_ms + PLAN_EVERY_MS
+                self._change.maybe_start(partial(self._replace_one, image, due, task))
 
     def _was_cancelled(self, image: MetadataImage, node: int, after_ms: int) -> bool:
         """An operator who cancels the task has the whole time again."""
@@ -143,42 +145,33 @@ class Replacement:
             return FAILED, f"{nodes_text(lost)} stopped responding, too; a new plan follows"
         return None
 
-    def _spawn_ending(self, task: TaskImage, state: str, why: str) -> None:
-        async def end() -> None:
-            try:
-                operation = CancelTask(task.task_id, self._base.wall_time_ms(), state, why)
-                await self._base.controller.submit(operation, CHANGE_TIMEOUT_MS)
-                log.info("Task %d, %s: %s, %s", task.task_id, task.what, state, why)
-            except KafkaError as error:
-                log.info("Task %d, %s, was not ended: %s", task.task_id, task.what, error.message)
-            finally:
-                self._busy = False
-
-        self._busy = True
-        self._base.tasks.spawn(end())
+    async def _end(self, task: TaskImage, state: str, why: str) -> None:
+        try:
+            operation = CancelTask(task.task_id, self._base.wall_time_ms(), state, why)
+            await self._base.controller.submit(operation, CHANGE_TIMEOUT_MS)
+            log.info("Task %d, %s: %s, %s", task.task_id, task.what, state, why)
+        except KafkaError as error:
+            log.info("Task %d, %s, was not ended: %s", task.task_id, task.what, error.message)
 
     # -- a new task -------------------------------------------------------------------------------------------------
 
     async def _replace_one(self, image: MetadataImage, due: Sequence[int], running: TaskImage | None) -> None:
         """Start the task for the first of these nodes that has replicas which can be rebuilt."""
         problems = []
-        try:
-            for node in due:
-                if not replicas_on(image, node):
-                    continue
-                try:
-                    if running is not None:
-                        raise Waiting(f"task {running.task_id} ({running.what}) is running", f"wait, or run kraft-ctl task cancel {running.task_id}")
-                    problem, started = await self._replace(image, node)
-                    problems += [problem] if problem is not None else []
-                    if started:
-                        self._next_plan_ms = 0  # what is left follows at once
-                        break
-                except Waiting as waiting:
-                    text = f"{_away(node)}, but its replicas are not rebuilt on others yet: {waiting}"
-                    problems.append(Problem("replacement_waits", DEGRADED, text, waiting.action))
-        finally:
-            self._busy = False
+        for node in due:
+            if not replicas_on(image, node):
+                continue
+            try:
+                if running is not None:
+                    raise Waiting(f"task {running.task_id} ({running.what}) is running", f"wait, or run kraft-ctl task cancel {running.task_id}")
+                problem, started = await self._replace(image, node)
+                problems += [problem] if problem is not None else []
+                if started:
+                    self._next_plan_ms = 0  # what is left follows at once
+                    break
+            except Waiting as waiting:
+                text = f"{_away(node)}, but its replicas are not rebuilt on others yet: {waiting}"
+                problems.append(Problem("replacement_waits", DEGRADED, text, waiting.action))
         self.problems = problems
 
     async def _replace(self, image: MetadataImage, node: int) -> tuple[Problem | None, bool]:

@@ -18,7 +18,7 @@ from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.io.links import Links
 from broker.io.steps import LOOK, Steps, await_steps
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import sleep
 from broker.replicas.ends import End, PartitionEnds
@@ -85,6 +85,7 @@ class ConsumerLag:
         image: Callable[[], MetadataImage],
         clock: Clock,
         wall_time_ms: Callable[[], int],
+        tasks: Tasks,
         shares: Positions | None = None,
     ) -> None:
         self._shares = shares
@@ -96,22 +97,20 @@ class ConsumerLag:
         self._histories: dict[_Key, History] = {}
         self._times: dict[_Key, tuple[int, int]] = {}  # committed offset, timestamp of the record there
         self._next_ms = 0
-        self._busy = False
+        self._refreshing = OneAtATime(tasks.spawn)
         self.groups: Mapping[str, GroupLag] = {}
         self.group_counts: Counter[tuple[str, str]] = Counter()
         self.member_counts: Counter[tuple[str, str]] = Counter()
 
-    def run(self, now_ms: int, tasks: Tasks) -> None:
+    def run(self, now_ms: int) -> None:
         """Called about twice a second."""
-        if not self._busy and now_ms >= self._next_ms:
-            self._busy = True
-            tasks.spawn(self._round())
+        if now_ms >= self._next_ms:
+            self._refreshing.maybe_start(self._round)
 
     async def _round(self) -> None:
         try:
             await self.refresh()
         finally:
-            self._busy = False
             self._next_ms = self._clock.now_ms() + max(INTERVAL_MS, 1000 * len(self._histories) // OFFSETS_PER_SECOND)
 
     async def refresh(self) -> None:

@@ -13,7 +13,7 @@ from tests.certificates import expire, make_authority, make_certificate, make_pk
 
 def watching(directory, tls):
     return CertificateWatch(
-        replace(single_node(directory), cluster_enabled=True, listeners=(ListenerConfig(tls=tls),), network=NetworkConfig(tls=tls))
+        replace(single_node(directory), cluster_enabled=True, listeners=(ListenerConfig(tls=tls),), network=NetworkConfig(tls=tls)), spawn=None
     )
 
 

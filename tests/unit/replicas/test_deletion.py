@@ -45,4 +45,4 @@ async def test_a_recorded_confirmation_is_not_repeated() -> None:
     image = image_of(*brokers(3), TopicCreated("t", topic_id(1), (PartitionSpec((1, 2, 3)),)), TopicDeleted(topic_id(1), "t", 1, (2,)))
     nothing: Any = None
     replicas: Any = SimpleNamespace(node=1, held_topics=set)
-    Deletions(replicas, nothing, lambda: image, nothing).run()
+    Deletions(replicas, nothing, lambda: image, SimpleNamespace(spawn=nothing)).run()
