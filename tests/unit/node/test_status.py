@@ -81,7 +81,7 @@ def node(tmp_path):
         links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}),
         directory=str(tmp_path),
         files=SimpleNamespace(free_bytes=lambda path: node.free_bytes),
-        tasks=None,
+        tasks=SimpleNamespace(spawn=None),
         slowest_flush=SimpleNamespace(get=lambda: node.flush),
         wall_time_ms=lambda: 1_800_000_000_000,
         store=store,
