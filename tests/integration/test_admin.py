@@ -211,14 +211,19 @@ def test_command_line_of_kafka_python(cluster: ProcessCluster) -> None:
 
 
 def admin_after_kill(cluster: ProcessCluster) -> Any:
-    """A new client, once a running node is the controller. kafka-python keeps using the controller that it knows, even after it was killed."""
+    """A new client, once a running node is the controller. kafka-python keeps using the controller that it knows, even after it was killed.
+
+    The client is connected to a running node. Without a connection it asks any listed broker, and raises if that is the dead one.
+    """
     running = [node for node in cluster.nodes.values() if node.running]
 
     def controllers() -> set[int | None]:
         return {(json.loads(node.get("/admin/cluster")[1])["leader"] or {}).get("node_id") for node in running}
 
     wait_until("a running controller", lambda: any(controllers() == {node.node} for node in running))
-    return contextlib.closing(KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(",")))
+    client = KafkaAdminClient(bootstrap_servers=[f"{node.host}:{node.kafka}" for node in running])
+    wait_until("a connection to a running node", client.describe_cluster)
+    return contextlib.closing(client)
 
 
 def test_a_partition_moves_to_other_nodes_under_load(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:

@@ -1,5 +1,7 @@
-"""Consumer groups with unmodified clients on three nodes: joining and leaving members, static members, rebalances, commits, kcat. Each also
-with a kill -9 of the coordinator. No commit is lost, no committed offset decreases."""
+"""Consumer groups with unmodified clients on three nodes: joining and leaving members, static members, rebalances, commits, kcat.
+
+No commit is lost, no committed offset decreases, also when the coordinator is killed. test_programs.py kills it under all kinds of members.
+"""
 
 from __future__ import annotations
 
@@ -309,14 +311,6 @@ def test_a_static_member_comes_back_without_a_rebalance(cluster: ProcessCluster,
     members.start(1, group_instance_id="instance-1")
     members.wait_balanced(3, 3)
     assert members.owned[2] == before
-    victim = cluster.nodes[coordinator(cluster, "static")]
-    victim.kill()
-    members.stop(1)
-    members.start(1, group_instance_id="instance-1")
-    members.wait_balanced(3, 3)
-    victim.start()
-    cluster.wait_ready()
-    assert members.owned[2] == before
     members.start(3, group_instance_id="instance-2")
     wait_until("the first member with the instance id to be fenced", lambda: any("fenced" in error.lower() for error in members.errors), 30)
     members.stop()
@@ -348,14 +342,8 @@ def test_kcat_in_group_mode(cluster: ProcessCluster, admin: AdminClient, topic: 
             return len(set(kcat.output.read_bytes().split()))
 
         wait_until("all records", lambda: count() == RECORDS, 60)
-        victim = cluster.nodes[coordinator(cluster, "kcat-group")]
-        victim.kill()
-        produce(cluster, topic, range(RECORDS, 2 * RECORDS))
-        wait_until("all records after the kill", lambda: count() == 2 * RECORDS, 60)
-        victim.start()
-        cluster.wait_ready()
         kcat.stop()
-    assert committed(cluster, "kcat-group", topic) == dict.fromkeys(range(PARTITIONS), 2 * RECORDS // PARTITIONS)
+    assert committed(cluster, "kcat-group", topic) == dict.fromkeys(range(PARTITIONS), RECORDS // PARTITIONS)
 
 
 def test_administration(cluster: ProcessCluster, admin: AdminClient, topic: str) -> None:

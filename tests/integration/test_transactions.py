@@ -340,16 +340,15 @@ def check_bank(cluster: ProcessCluster, topic: str, banks: list[Bank]) -> int:
     return len(halves)
 
 
-@pytest.mark.parametrize("kill", ["", "coordinator", "leader"])
+@pytest.mark.parametrize("kill", ["coordinator", "leader"])
 def test_bank_transfers_keep_their_sum(cluster: ProcessCluster, admin: AdminClient, kill: str) -> None:
-    topic = make_topic(admin, f"bank-{kill or 'quiet'}", ACCOUNTS)
+    topic = make_topic(admin, f"bank-{kill}", ACCOUNTS)
     stop = threading.Event()
     banks = [Bank(cluster, topic, f"bank-{kill}-{number}", stop) for number in range(2)]
     for bank in banks:
         bank.start()
     wait_until("the first transfers", lambda: all(len(bank.committed) >= 5 or bank.failure for bank in banks))
-    if kill:
-        kill_and_restart(cluster, coordinator_of(cluster, banks[0].name) if kill == "coordinator" else cluster.wait_leader(topic))
+    kill_and_restart(cluster, coordinator_of(cluster, banks[0].name) if kill == "coordinator" else cluster.wait_leader(topic))
     goals = [len(bank.committed) + 10 for bank in banks]
     wait_until("further transfers", lambda: all(len(bank.committed) >= goal or bank.failure for bank, goal in zip(banks, goals, strict=True)), 90)
     stop.set()
@@ -417,22 +416,21 @@ class Transformer(threading.Thread):
         return True
 
 
-@pytest.mark.parametrize("kill", ["", "coordinator", "leader"])
-def test_consume_transform_produce_exactly_once(cluster: ProcessCluster, admin: AdminClient, kill: str) -> None:
+def test_consume_transform_produce_exactly_once(cluster: ProcessCluster, admin: AdminClient) -> None:
+    """The leader of the output is killed. test_programs.py kills the coordinators."""
     partitions, count = 4, 400
-    source = make_topic(admin, f"source-{kill or 'quiet'}", partitions)
-    target = make_topic(admin, f"target-{kill or 'quiet'}", partitions)
+    source = make_topic(admin, "source", partitions)
+    target = make_topic(admin, "target", partitions)
     plain = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     stop = threading.Event()
-    members = [Transformer(cluster, source, target, f"copy-{kill}-{number}", stop) for number in range(2)]
+    members = [Transformer(cluster, source, target, f"copy-{number}", stop) for number in range(2)]
     for number in range(count // 2):
         plain.produce(source, f"{number}", partition=number % partitions)
     assert plain.flush(30) == 0
     for member in members:
         member.start()
     wait_until("the first copies", lambda: sum(m.copied for m in members) >= 50 or any(m.failure for m in members), 90)
-    if kill:
-        kill_and_restart(cluster, coordinator_of(cluster, members[0].name) if kill == "coordinator" else cluster.wait_leader(target))
+    kill_and_restart(cluster, cluster.wait_leader(target))
     for number in range(count // 2, count):
         plain.produce(source, f"{number}", partition=number % partitions)
     assert plain.flush(60) == 0
