@@ -50,6 +50,7 @@ def world() -> Any:
 
     clock = SimpleNamespace(now_ms=lambda: 0, call_later=lambda delay_ms, callback: callback())
     base: Any = SimpleNamespace(image=lambda: image, leaders=leaders, clock=clock, controller=SimpleNamespace(unregister_broker=unregister))
+    base.tasks = SimpleNamespace(spawn=None)
     health: Any = SimpleNamespace(alive=lambda: frozenset(world.alive), leader_id=lambda: 2)
     progress: Any = SimpleNamespace(member=SimpleNamespace(leadership=world.leadership))
     world.operations = Operations(base, progress, health)
