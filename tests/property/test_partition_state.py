@@ -20,6 +20,7 @@ from chronik._kafka.records.batch import MAX_SEQUENCE, TRANSACTIONAL_BIT, stored
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record, read_batches
+from tests.examples import examples
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
 
@@ -204,7 +205,7 @@ def test_state_captured_at_any_point_and_replayed_equals_a_full_replay(frequent:
     assert table.transactions.open == {name: p.first_offset for name, p in table.applied.items() if p.first_offset >= 0}
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(step, max_size=25), st.data())
 def test_offsets_are_dense_and_equal_for_every_reader(steps: list[tuple[str, int, int]], draws: st.DataObject) -> None:
     leader = run(steps, 0, draws)
@@ -223,7 +224,7 @@ def test_offsets_are_dense_and_equal_for_every_reader(steps: list[tuple[str, int
         assert got == list(range(got[0], offset)) and got[0] <= partition.local_start_offset
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=12), st.integers(0, 12), st.integers(0, 4))
 def test_retry_after_failover_gets_the_original_offset(counts: list[int], replicated: int, uncommitted: int) -> None:
     """The old leader committed some batches and replicated some more. The new one has at least the committed ones."""
@@ -249,7 +250,7 @@ def test_retry_after_failover_gets_the_original_offset(counts: list[int], replic
     assert new.partition.high_watermark == sequence
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(
     st.lists(st.tuples(st.integers(1, 4), st.sampled_from(["write", "commit", "abort", "delete"])), max_size=40),
     st.integers(0, 45),
