@@ -19,13 +19,13 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import wait_until
 from benchmarks.tiering import DELAY_MS, Run, TieredChronik, _create, _requests
 from broker.backup.archive import DATA, Archive
-from broker.node.parts.prefix import LEASE_MS
 from broker.remote.bucket import open_bucket
+from broker.remote.limits import DEFAULT_LIMITS
 from cli import restore
 from cli.config import load, node_config
 
 INTERVAL_S = 5
-QUIET_S = LEASE_MS / 1000 + 2 * INTERVAL_S
+QUIET_S = DEFAULT_LIMITS.lease_ms / 1000 + 2 * INTERVAL_S
 """By then, the last owner record is written."""
 
 

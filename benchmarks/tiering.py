@@ -33,8 +33,8 @@ from benchmarks.systems.kafka import Kafka
 from benchmarks.systems.processes import ProcessSystem
 from benchmarks.tiering_objects import added_megabytes
 from broker.config import RemoteConfig
-from broker.node.parts.prefix import LEASE_MS
 from broker.remote.bucket import open_bucket
+from broker.remote.limits import DEFAULT_LIMITS
 
 RECORD = bytes(100_000)
 SEGMENT_BYTES = 16 << 20
@@ -249,7 +249,7 @@ class Run:
                     producer.produce("idle", b"once", partition=partition)
                 producer.flush(60)
                 wait_until("the uploads", lambda: sum(row["local_start_offset"] for row in system.rows("idle")) == 100, pause_seconds=0.5)
-                time.sleep(LEASE_MS / 1000 + 3)  # the node writes one last owner record
+                time.sleep(DEFAULT_LIMITS.lease_ms / 1000 + 3)  # the node writes one last owner record
                 before, used = _requests(remote), usage(system.pids().values())
                 time.sleep(10)
                 count, cpu_s = _requests(remote) - before, usage(system.pids().values()).since(used).cpu_s

@@ -19,15 +19,22 @@ import psutil
 
 from broker.config import RemoteConfig
 from broker.memory import MemoryBudget
-from broker.partition.tier_state import Span, TierState
+from broker.partition.tier_state import TierState
+from broker.remote.access import BucketAccess
 from broker.remote.bucket import Stored
-from broker.tiering.leader import FANOUT, VERSIONS_PER_FOLDER, TierLeader
+from broker.remote.limits import DEFAULT_LIMITS
+from broker.remote.requests import Requests
+from broker.remote.spans import Span
+from broker.remote.store import Store
+from broker.tiering.cache import SpanCache
+from broker.tiering.leader import TierLeader
 from broker.tiering.objects import object_name, pack_index
-from broker.tiering.store import Store
 
 URL = "s3://bucket/prefix"
 FOLDER = f"topics/{'c' * 22}/{'0' * 32}/0"
 SEEKS = 5_000
+FANOUT = DEFAULT_LIMITS.tiering.fanout
+VERSIONS_PER_FOLDER = DEFAULT_LIMITS.tiering.versions_per_folder
 
 
 def _fill(path: Path, count: int) -> TierState:
@@ -70,22 +77,20 @@ class _Table:
         self.rows.executemany("delete from objects where name = ?", [(name,) for name in names])
 
 
-class _TableStore(Store):
-    def __init__(self, table: Any) -> None:
-        super().__init__(RemoteConfig(url=URL), MemoryBudget(1 << 32))
-        self._bucket = lambda _: table
-
-    async def delete(self, names: Sequence[str]) -> None:
-        await self.call(lambda bucket: bucket.delete(names))
+class _SoleOwner:
+    async def check(self, *, fresh: bool) -> None:
+        """No other cluster uses the table."""
 
 
 async def _work(path: Path, tier: TierState) -> int:
     """Seek until the cache of indexes is full, look for orphans, and delete. Return the highest resident memory."""
-    store, most = _TableStore(_Table(path)), 0
+    table: Any = _Table(path)
+    requests = Requests(RemoteConfig(url=URL), BucketAccess(lambda _: table), MemoryBudget(1 << 32))
+    cache, most = SpanCache(requests), 0
     partition: Any = SimpleNamespace(tier=tier, leader_epoch=1, log_start_offset=tier.end_offset // 2)
-    leader = TierLeader(partition, store, FOLDER, bytes)
+    leader = TierLeader(partition, Store(requests, _SoleOwner()), cache, FOLDER, bytes)
     for _ in range(SEEKS):
-        await store.path(tier.spans, random.randrange(tier.end_offset))
+        await cache.path(tier.spans, random.randrange(tier.end_offset))
     for step in (leader.delete_orphans, lambda: leader.sweep(partition.log_start_offset)):
         await step()
         most = max(most, psutil.Process().memory_info().rss)

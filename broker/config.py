@@ -351,11 +351,6 @@ class RemoteConfig:
     secret_key: str = key(Kind.TEXT, "", "For s3://: the secret of the key.", secret=True)
     backup_interval_ms: int = key(Kind.MS, 0, "Time between backups of the cluster to remote.url; 0: none.", name="remote.backup_interval")
 
-    @property
-    def kept_for_backups_ms(self) -> int:
-        """How long deleted tiered records keep their objects: the newest backup may be a day behind, and still point to them."""
-        return 86_400_000 + self.backup_interval_ms if self.backup_interval_ms else 0
-
 
 @dataclass(frozen=True, slots=True)
 class WorkersConfig:

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from broker.partition.tier_state import Span
 from broker.remote.bucket import BucketError, open_bucket
-from broker.tiering.objects import check_bytes, index_of, parse_name, unpack_block
+from broker.remote.spans import Span, check_bytes
+from broker.tiering.objects import index_of, parse_name, unpack_block
 from cli.config import load, node_config
 from cli.exits import Exit, StartError
 from cli.records import Row, records_of

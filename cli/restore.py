@@ -18,6 +18,7 @@ from broker.backup.restoring import restore, take_over
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
 from broker.metadata.records import PrefixClaimed
+from broker.remote.access import BucketAccess
 from broker.remote.bucket import BucketError, open_bucket
 from chronik._base.errors import WalError
 from chronik._kafka.records.reader import newest_timestamp
@@ -65,7 +66,8 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
     try:
         if url.startswith("file://") and not Path(url.removeprefix("file://")).is_dir():
             raise BackupError(f"{url} is not a directory")
-        archive = Archive(open_bucket(replace(config.remote, url=url)))
+        bucket = open_bucket(replace(config.remote, url=url))
+        archive = Archive(bucket)
         manifest, skipped = _newest(archive, allows_partial)
         if asks_seeds:
             wait_for_empty_seeds(config)
@@ -74,7 +76,7 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
             raise BackupError(f"the backup has {size_bytes:,} bytes, but {directory} has room for {free_bytes:,}; give this node a larger disk")
         cluster_id, claim = secrets.token_hex(16), None
         if takes_over:
-            claim = take_over(archive, manifest.origin, cluster_id, secrets.token_hex(8), f"the restore on node {config.node_id}")
+            claim = take_over(bucket, manifest.origin, cluster_id, secrets.token_hex(8), f"the restore on node {config.node_id}")
             manifest = archive.newest() or manifest  # the old cluster may have run until now
         print(f"Restoring backup {manifest.number}: {manifest.size_bytes():,} bytes", file=sys.stderr)
         if config.kafka_setup:
@@ -111,7 +113,7 @@ def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: 
     try:
         mark_for_ranges(files, directory)
         store.access.ranges = True
-        prefixes = restore(archive, manifest, store, config, cluster_id, claim, losses)
+        prefixes = restore(archive, manifest, store, config, BucketAccess(), cluster_id, claim, losses)
     finally:
         store.close()
     identity = as_member(new_identity(config.node_id, secrets.token_hex(16)))

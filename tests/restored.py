@@ -13,13 +13,14 @@ from broker.metadata.image import MetadataImage
 from broker.partition.copy_state import CopyState
 from broker.partition.observer import split_state
 from broker.partition.state import decode_state
+from broker.remote.spans import check_bytes, unpack_index
 from broker.replicas.forced_recovery import read_image
-from broker.tiering.objects import check_bytes, unpack_index
 from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
 from chronik._kafka.records.control import markers_of
 from chronik._kafka.records.reader import read_batch
 from raft.core.membership import decode
 from raft.core.replica_id import ZERO
+from tests.buckets import access_to
 from tests.memory_filesystem import MemoryFileSystem
 from wal.entry import META_GROUP, EntryKind
 from wal.logs.store import WalStore
@@ -43,7 +44,7 @@ def restored(archive, manifest=None, losses=None):
     files, config = MemoryFileSystem(Random(0)), NodeConfig(0, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         store.access.ranges = True
-        restore(archive, manifest or archive.newest(), store, config, "cd" * 16, losses=losses)
+        restore(archive, manifest or archive.newest(), store, config, access_to(archive.bucket), "cd" * 16, losses=losses)
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {}, {})
         assert all(one.first_voters == (ZERO,) for topic in found.image.topics.values() for one in topic.partitions)

@@ -1,4 +1,4 @@
-"""The objects of a backup: manifests, and the data that they name (docs/formats/backup.md). Methods of `Archive` block."""
+"""The objects of a backup: manifests, and the data that they name (docs/formats/backup.md). Methods of the archives block."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TypeVar
 import msgspec
 from crc32c import crc32c
 
-from broker.remote.bucket import Bucket, BucketError, MissingObject
+from broker.remote.bucket import Bucket, BucketError, MissingObject, Readable
 from wal.api import StartState
 from wal.entry import Entry, range_entry
 
@@ -121,7 +121,9 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 
 
 class Archive:
-    def __init__(self, bucket: Bucket) -> None:
+    """Reads the backups of one prefix."""
+
+    def __init__(self, bucket: Readable) -> None:
         self.bucket = bucket
 
     def _numbered(self, prefix: str) -> list[tuple[int, str]]:
@@ -151,26 +153,12 @@ class Archive:
     def manifest(self, number: int) -> Manifest:
         return self._unseal(manifest_name(number), Manifest)
 
-    def publish(self, manifest: Manifest) -> None:
-        """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
-        created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
-        if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
-            raise BackupError("another node has made a newer backup")
-
     def progress(self) -> Progress | None:
         """Progress that cannot be read only costs its uploads."""
         notes = self._numbered(PROGRESS)
         with suppress(BackupError, MissingObject):
             return self._unseal(notes[-1][1], Progress) if notes else None
         return None
-
-    def note_progress(self, progress: Progress, time_ms: int) -> None:
-        name = f"{PROGRESS}{progress.number:0{_NUMBER_DIGITS}}-{time_ms:015}"
-        self.bucket.create(name, _seal(progress))
-        self.bucket.delete(other for _, other in self._numbered(PROGRESS) if other < name)
-
-    def drop_progress(self, up_to: int) -> None:
-        self.bucket.delete(name for number, name in self._numbered(PROGRESS) if number <= up_to)
 
     def garbage(self, oldest: Manifest) -> tuple[list[str], set[str]]:
         """Return the backups before `oldest` and the orphans, in the order of their deletion, and the names of all data objects.
@@ -188,7 +176,30 @@ class Archive:
         return read_part(self.bucket, piece.name, piece.position, piece.size_bytes, piece.crc)
 
 
-def read_part(bucket: Bucket, name: str, position: int, size_bytes: int, crc: int) -> bytes:
+class OwnedArchive(Archive):
+    """Also changes the backups, so it needs the bucket that `Store.write` passes."""
+
+    bucket: Bucket
+
+    def __init__(self, bucket: Bucket) -> None:
+        self.bucket = bucket
+
+    def publish(self, manifest: Manifest) -> None:
+        """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
+        created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
+        if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
+            raise BackupError("another node has made a newer backup")
+
+    def note_progress(self, progress: Progress, time_ms: int) -> None:
+        name = f"{PROGRESS}{progress.number:0{_NUMBER_DIGITS}}-{time_ms:015}"
+        self.bucket.create(name, _seal(progress))
+        self.bucket.delete(other for _, other in self._numbered(PROGRESS) if other < name)
+
+    def drop_progress(self, up_to: int) -> None:
+        self.bucket.delete(name for number, name in self._numbered(PROGRESS) if number <= up_to)
+
+
+def read_part(bucket: Readable, name: str, position: int, size_bytes: int, crc: int) -> bytes:
     """Raises Damaged, or BackupError if the bucket does not answer."""
     try:
         try:

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Damaged, read_part
-from broker.config import RemoteConfig
 from broker.coordinator.groups.state import GroupsState
-from broker.partition.tier_state import Span
-from broker.remote.bucket import BucketError, open_bucket
-from broker.tiering.objects import unpack_index
-from broker.tiering.store import Store
+from broker.remote.bucket import BucketError, Readable
+from broker.remote.requests import Requests
+from broker.remote.spans import Span, unpack_index
 
 
 def moment(time_ms: int) -> str:
@@ -55,9 +53,25 @@ def hole(like: Span, first_offset: int, end_offset: int) -> Span:
     )
 
 
-async def whole_spans(
-    store: Store, config: RemoteConfig, spans: Sequence[Span], start: int, name: str, losses: Losses, urls: set[str]
-) -> tuple[Span, ...]:
+@dataclass(frozen=True, slots=True)
+class Indexes:
+    """Reads the indexes of tiered objects. `bucket_at` opens a URL."""
+
+    requests: Requests
+    bucket_at: Callable[[str], Readable]
+
+    async def children(self, span: Span) -> tuple[Span, ...]:
+        """Raises Damaged, or BackupError if the bucket does not answer."""
+        try:
+            return unpack_index(await self.requests.download(span))
+        except BucketError:
+            try:  # a second read tells a lost object from a bucket that is away
+                return unpack_index(read_part(self.bucket_at(span.url), span.name, span.position, span.length, span.crc))
+            except BucketError as error:
+                raise BackupError(str(error)) from error
+
+
+async def whole_spans(indexes: Indexes, spans: Sequence[Span], start: int, name: str, losses: Losses, urls: set[str]) -> tuple[Span, ...]:
     """Read the indexes of the tiered records from `start` on, and return `spans` with holes for the objects that are lost.
 
     Adds the URLs of their blocks to `urls`. Raises BackupError.
@@ -69,22 +83,12 @@ async def whole_spans(
             urls.update([span.url] if span.end_offset > start and span.length else ())
             continue
         try:
-            children = tuple(await _children(store, config, span))
+            children = await indexes.children(span)
         except Damaged as error:
             losses.accept(name, error)
             losses.offsets(name, max(start, span.first_offset), span.end_offset)
             found.append(hole(span, span.first_offset, span.end_offset))
             continue
-        whole = await whole_spans(store, config, children, start, name, losses, urls)
+        whole = await whole_spans(indexes, children, start, name, losses, urls)
         found += [span] if whole == children else whole
     return tuple(found)
-
-
-async def _children(store: Store, config: RemoteConfig, span: Span) -> Sequence[Span]:
-    try:
-        return await store.children(span)
-    except BucketError:
-        try:  # a second read tells a lost object from a bucket that is away
-            return unpack_index(read_part(open_bucket(replace(config, url=span.url)), span.name, span.position, span.length, span.crc))
-        except BucketError as error:
-            raise BackupError(str(error)) from error

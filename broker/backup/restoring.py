@@ -19,7 +19,7 @@ from crc32c import crc32c
 
 from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Piece, Start, read_entries
 from broker.backup.downloads import Downloads
-from broker.backup.losses import Losses, hole, moment, whole_spans
+from broker.backup.losses import Indexes, Losses, hole, moment, whole_spans
 from broker.config import NodeConfig, RemoteConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
@@ -31,16 +31,21 @@ from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.observer import join_state
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
+from broker.remote.access import BucketAccess
+from broker.remote.bucket import Bucket
 from broker.remote.owner import Owner, read_owner, write_owner
+from broker.remote.requests import Requests
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from broker.settings.live import static_settings
-from broker.tiering.store import CACHE_BYTES, Store
 from chronik._kafka.records.control import Marker, marker_batch
 from raft.api import Clock, Group
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of
 from wal.api import AppliedState, GroupLog, StartState, WalStore
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
+
+INDEXES_BYTES = 64 << 20
+"""The memory budget for reading the indexes of tiered objects."""
 
 
 def saved_image(manifest: Manifest) -> MetadataImage:
@@ -55,6 +60,7 @@ def restore(
     manifest: Manifest,
     store: WalStore,
     config: NodeConfig,
+    buckets: BucketAccess,
     cluster_id: str,
     claim: PrefixClaimed | None = None,
     losses: Losses | None = None,
@@ -99,7 +105,7 @@ def restore(
             ends[place] = log.next_offset
             if older:
                 short_ends[place] = log.next_offset
-    prefixes = asyncio.run(_check_tiered(tiered, store, config.remote, losses)) if tiered else set()
+    prefixes = asyncio.run(_check_tiered(tiered, store, config.remote, buckets, losses)) if tiered else set()
     meta.save_hard_state(1, 0)
     others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
     records = [*_new_metadata(image, cluster_id, config.node_id, others), *([claim] if claim else [])]
@@ -133,12 +139,12 @@ def _earlier_groups(archive: Archive, manifest: Manifest, group: bytes, name: st
     return None
 
 
-def take_over(archive: Archive, origin: str, cluster_id: str, token: str, address: str) -> PrefixClaimed:
+def take_over(bucket: Bucket, origin: str, cluster_id: str, token: str, address: str) -> PrefixClaimed:
     """Make the new cluster the owner of the backup's prefix, which locks the old one out. Raises BucketError."""
-    owner = read_owner(archive.bucket)
+    owner = read_owner(bucket)
     while owner is None or owner.token != token:
-        owner = write_owner(archive.bucket, Owner(owner.number + 1 if owner else 1, token, cluster_id, origin, address))
-    return PrefixClaimed(archive.bucket.url, origin, token, (token,))
+        owner = write_owner(bucket, Owner(owner.number + 1 if owner else 1, token, cluster_id, origin, address))
+    return PrefixClaimed(bucket.url, origin, token, (token,))
 
 
 def _new_metadata(image: MetadataImage, cluster_id: str, own: int, others: Sequence[int]) -> Iterator[Record]:
@@ -266,14 +272,15 @@ def _opened(state: CopyState) -> CopyState:
     return state if state == NOT_COPIED or state.phase == PROMOTED else CopyState(PROMOTED)
 
 
-async def _check_tiered(partitions: Sequence[Partition], logs: WalStore, config: RemoteConfig, losses: Losses) -> set[str]:
+async def _check_tiered(partitions: Sequence[Partition], logs: WalStore, config: RemoteConfig, buckets: BucketAccess, losses: Losses) -> set[str]:
     """Read the index at the end of each tiered object, and return their URLs."""
-    store = Store(config, MemoryBudget(CACHE_BYTES))
+    requests = Requests(config, buckets, MemoryBudget(INDEXES_BYTES))
+    indexes = Indexes(requests, lambda url: buckets.open(replace(config, url=url)))
 
     async def check(partition: Partition) -> set[str]:
         name, tier, start = f"{partition.topic}-{partition.index}", partition.tier, partition.log_start_offset
         try:
-            spans = await whole_spans(store, config, tier.spans, start, name, losses, urls := set[str]())
+            spans = await whole_spans(indexes, tier.spans, start, name, losses, urls := set[str]())
         except BackupError as error:
             raise type(error)(f"{name}: {error}") from error
         if spans != tier.spans:

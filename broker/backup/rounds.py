@@ -1,5 +1,6 @@
 """Makes one backup after the other, on the leader of `__meta`. A manifest has all partitions at one cut, except those that it calls stale.
 
+`broker.backup.planning` decides what a round does; this module carries it out.
 Uploads that end in no manifest are kept as progress, in memory and in the bucket. Each further attempt therefore has less to do.
 """
 
@@ -14,8 +15,9 @@ from itertools import islice
 
 import msgspec
 
-from broker.backup.archive import Archive, BackupError, Chain, Manifest, Progress
+from broker.backup.archive import Archive, BackupError, Chain, Manifest, OwnedArchive, Progress
 from broker.backup.cutting import ClusterCut, cut_cluster
+from broker.backup.planning import Plan, may_go_on_without, plan_round
 from broker.backup.source import Request, Response, Step, place_of
 from broker.backup.verifying import Verified, Verifier
 from broker.metadata.builder import image_records
@@ -23,20 +25,14 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.operations.prefixes import origin_of
 from broker.metadata.records import encode_records
 from broker.remote.bucket import BucketError, MissingObject
-from broker.tiering.store import Store
+from broker.remote.store import Store
 
 log = logging.getLogger("chronik_cluster")
 
 CUT_TIMEOUT_MS = 5_000
-SAVE_TIMEOUT_MS = 1_800_000
 CUT_ATTEMPTS = 3
 AGAIN_S = 0.3
 CHAINS_PER_STEP = 5_000
-PROGRESS_MS = 30_000
-LEADERLESS_MS = 30_000
-"""A backup waits this long for a partition without a leader, so that an election tears no transaction."""
-KEPT_MS = 3_600_000
-"""A backup stays whole for this long after the next one, for restores that are reading it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,18 +47,6 @@ class RoundContext:
     new_id: Callable[[], bytes]
 
 
-def _lost_chains(image: MetadataImage, last: Manifest | None) -> dict[bytes, Chain]:
-    """The backup may have the only copy of partitions that were lost in a forced recovery. It keeps them until their topics are deleted."""
-    if last is None or not image.lost:
-        return {}
-    groups = (one.group_id for topic in image.topics.values() for one in topic.partitions)
-    return {group: last.chains[group] for group in groups if group in image.lost and group in last.chains}
-
-
-def _without(names: set[str], chains: dict[bytes, Chain]) -> dict[bytes, Chain]:
-    return {group: chain for group, chain in chains.items() if names.isdisjoint(chain.object_names())}
-
-
 class Rounds:
     """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated.
 
@@ -71,6 +55,7 @@ class Rounds:
 
     def __init__(self, context: RoundContext) -> None:
         self._context, self._store = context, context.store
+        self._limits = context.store.limits.backup
         self.last: Manifest | None = None
         self.complete_ms = self.size_bytes = 0
         self.obstacle = ""
@@ -113,9 +98,9 @@ class Rounds:
             return
         if self._oldest is None and last.number > self._collected:
             self._oldest = (now_ms, last)
-        if self._oldest is not None and now_ms >= self._oldest[0] + KEPT_MS:
+        if self._oldest is not None and now_ms >= self._oldest[0] + self._limits.kept_ms:
             oldest = self._oldest[1]
-            unneeded, found = await self._store.call(lambda bucket: Archive(bucket).garbage(oldest))
+            unneeded, found = await self._store.read(lambda bucket: Archive(bucket).garbage(oldest))
             if missing := last.object_names() - found:
                 log.error("%s and %d more objects of the backup are gone; their partitions are uploaded again", min(missing), len(missing) - 1)
                 self.unusable |= missing
@@ -137,8 +122,8 @@ class Rounds:
         return f"{image.cluster_id}/{claim.history if claim else ''}"
 
     async def _load(self) -> None:
-        await self._store.check_owner(False)
-        last, noted = await self._store.call(lambda bucket: (Archive(bucket).newest(), Archive(bucket).progress()))
+        await self._store.check_owner(fresh=False)
+        last, noted = await self._store.read(lambda bucket: (Archive(bucket).newest(), Archive(bucket).progress()))
         if last is not None and last.origin != origin_of(self._context.image()):
             raise BackupError(f"remote.url has the backup of cluster {last.origin}; give this cluster another prefix")
         if (last.number if last else 0) < (self.last.number if self.last else 0):
@@ -150,64 +135,56 @@ class Rounds:
         if noted is not None and (noted.number, noted.history) != (self._progress.number, self._progress.history) and self._is_current(noted):
             self._progress = noted
 
+    def _next_number(self) -> int:
+        return self.last.number + 1 if self.last else 1
+
     def _is_current(self, progress: Progress) -> bool:
-        return (progress.number, progress.history) == (self.last.number + 1 if self.last else 1, self._history())
+        return progress.number == self._next_number() and progress.history == self._history()
 
     async def _attempt(self) -> bool:
-        """Return False if a later cut is needed."""
-        context, last, history = self._context, self.last, self._history()
+        """Cut, plan, upload and publish. Return False if a later cut is needed."""
         if not self._is_current(self._progress):
-            self._progress = Progress(last.number + 1 if last else 1, history, {})
+            self._progress = Progress(self._next_number(), self._history(), {})
         attempt, time_ms, cut = await self._cut()
-        saved = last.chains if last is not None and last.history == history else {}
-        lost = _lost_chains(cut.image, last)
-        kept = {group: saved[group] for group in cut.missing if group in saved}
-        stale = {group: last.stale.get(group, last.time_ms) if last is not None and group in kept else 0 for group in cut.missing}
-        # The objects of a partition without a leader cannot be replaced yet.
-        replaced = self.unusable.difference(*(chain.object_names() for chain in kept.values()))
-        if unusable := set(self.unusable):
-            saved, lost = _without(unusable, saved), _without(unusable, lost)
-            self._progress = Progress(self._progress.number, history, _without(unusable, self._progress.chains))
-        progress, work = self._progress, dict[int, dict[bytes, Chain]]()
-        for group, end in cut.ends.items():
-            chain = progress.chains.get(group) or saved.get(group, Chain())
-            if end.last_index and (group in progress.chains or (chain.term, chain.index) != end[:2]):
-                work.setdefault(end.broker, {})[group] = chain
-        metadata = self._encode(cut.image)
-        if work or replaced or last is None or (history, metadata, cut.committed, stale) != (last.history, last.metadata, last.committed, last.stale):
-            request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), progress.number, time_ms, self.complete_ms)
-            results = await asyncio.gather(*(self._save(request, broker, some) for broker, some in work.items()), return_exceptions=True)
-            for result in results:
-                if isinstance(result, BaseException):
-                    raise result
-            await self._store.check_owner(True)
-            if obstacle := next(filter(None, map(str, results)), "") or self._outdated(cut.image, history, time_ms):
+        plan = plan_round(self.last, self._progress, self.unusable, cut, self._encode(cut.image))
+        self._progress = plan.progress
+        if plan.publishes:
+            overtaken = await self._upload(plan, attempt, time_ms)
+            await self._store.check_owner(fresh=True)
+            obstacle = overtaken or self._outdated(plan, time_ms)
+            if obstacle:
                 self.obstacle = obstacle
                 return False
-            chains = lost | kept | {group: progress.chains.get(group) or saved.get(group, Chain()) for group in cut.ends}
-            term = max([end.term for end in cut.ends.values()] + [chain.term for chain in (lost | kept).values()], default=0)
-            origin = origin_of(context.image())
-            await self._publish(Manifest(progress.number, origin, history, time_ms, term, metadata, chains, cut.committed, stale))
-            self.unusable -= replaced
+            await self._publish(plan.manifest(origin_of(self._context.image()), time_ms))
+            self.unusable -= plan.repaired
         self.stale = list(cut.missing.values())
-        if not stale:
+        if not plan.stale:
             self.complete_ms = time_ms
         return True
 
-    def _may_lack(self, groups: Set[bytes]) -> bool:
-        """A chain of another history cannot be kept, and may be the only copy of its partition."""
-        last, now_ms = self.last, self._context.wall_time_ms()
-        self._missing_ms = {group: self._missing_ms.get(group, now_ms) for group in groups}
-        if last is not None and last.history != self._history() and not groups.isdisjoint(last.chains):
-            return False
-        return all(now_ms >= since_ms + LEADERLESS_MS or (last is not None and group in last.stale) for group, since_ms in self._missing_ms.items())
+    async def _upload(self, plan: Plan, attempt: bytes, time_ms: int) -> str:
+        """Let all brokers upload side by side. A failure waits for the others, whose progress is kept. Returns why a later cut is needed, or ""."""
+        request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), plan.progress.number, time_ms, self.complete_ms)
+        saves = [self._save(request, broker, dict(chains)) for broker, chains in plan.uploads.items()]
+        overtaken = ""
+        for result in await asyncio.gather(*saves, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            overtaken = overtaken or result
+        return overtaken
 
-    def _outdated(self, image: MetadataImage, history: str, time_ms: int) -> str:
-        """Tiering keeps the objects of a deleted topic only for a while, unless a published manifest has it."""
-        now = self._context.image()
-        if history != self._history():
+    def _may_lack(self, groups: Set[bytes]) -> bool:
+        now_ms = self._context.wall_time_ms()
+        self._missing_ms = {group: self._missing_ms.get(group, now_ms) for group in groups}
+        leaderless_ms = {group: now_ms - since_ms for group, since_ms in self._missing_ms.items()}
+        return may_go_on_without(leaderless_ms, self._limits.leaderless_ms, self.last, self._history())
+
+    def _outdated(self, plan: Plan, time_ms: int) -> str:
+        """Return why a plan must not be published any more, or "". Until then, no pin keeps the objects of a deleted topic."""
+        if plan.progress.history != self._history():
             return "the prefix was taken over during the backup"
-        if self._context.wall_time_ms() > time_ms + KEPT_MS and image.topics_by_id.keys() - now.topics_by_id.keys():
+        took_long = self._context.wall_time_ms() > time_ms + self._limits.kept_ms
+        if took_long and plan.cut.image.topics_by_id.keys() - self._context.image().topics_by_id.keys():
             return "topics were deleted during the backup"
         return ""
 
@@ -218,11 +195,11 @@ class Rounds:
         return self._metadata[1]
 
     async def _publish(self, manifest: Manifest) -> None:
-        await self._store.call(lambda bucket: Archive(bucket).publish(manifest))
+        await self._store.write(lambda bucket: OwnedArchive(bucket).publish(manifest))
         self.last, self.size_bytes, self._unnoted = manifest, manifest.size_bytes(), False
         if self._noted:
             self._noted = False
-            await asyncio.gather(self._store.call(lambda bucket: Archive(bucket).drop_progress(manifest.number)), return_exceptions=True)
+            await asyncio.gather(self._store.write(lambda bucket: OwnedArchive(bucket).drop_progress(manifest.number)), return_exceptions=True)
 
     async def _cut(self) -> tuple[bytes, int, ClusterCut]:
         attempts_left = CUT_ATTEMPTS
@@ -242,9 +219,9 @@ class Rounds:
         overtaken = ""
         while left:
             self._context.image()
-            await self._store.check_owner(False)
+            await self._store.check_owner(fresh=False)
             step = msgspec.structs.replace(request, chains=dict(islice(left.items(), CHAINS_PER_STEP)))
-            response = await self._ask(broker, step, SAVE_TIMEOUT_MS)
+            response = await self._ask(broker, step, self._limits.step_timeout_ms)
             if response.uploaded:
                 await self._check_shared(broker, response.uploaded)
             self._progress.chains.update(response.chains)
@@ -255,7 +232,7 @@ class Rounds:
             for group in (*response.done, *response.overtaken):
                 del left[group]
             overtaken = overtaken or next(iter(response.overtaken.values()), "")
-            if (left or overtaken) and self._context.wall_time_ms() >= self._noted_ms + PROGRESS_MS:
+            if (left or overtaken) and self._context.wall_time_ms() >= self._noted_ms + self._limits.progress_ms:
                 await self._note_progress()
         return overtaken
 
@@ -263,13 +240,13 @@ class Rounds:
         if self._unnoted:
             self._unnoted, self._noted, self._noted_ms = False, True, self._context.wall_time_ms()
             progress, time_ms = msgspec.structs.replace(self._progress, chains=dict(self._progress.chains)), self._noted_ms
-            await self._store.check_owner(True)
-            await self._store.call(lambda bucket: Archive(bucket).note_progress(progress, time_ms))
+            await self._store.check_owner(fresh=True)
+            await self._store.write(lambda bucket: OwnedArchive(bucket).note_progress(progress, time_ms))
 
     async def _check_shared(self, broker: int, name: str) -> None:
         """A URL may mean another place on each node, such as a directory that is not mounted."""
         try:
-            await self._store.call(lambda bucket: bucket.get(name, 0, 1))
+            await self._store.read(lambda bucket: bucket.get(name, 0, 1))
         except MissingObject as error:
             raise BackupError(f"{name} of node {broker} is not there; remote.url must be the same storage on all nodes") from error
 

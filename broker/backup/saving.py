@@ -16,18 +16,16 @@ from msgspec.structs import replace
 
 from broker.backup.archive import BackupError, Chain, Piece, Start, data_name, encode_entries
 from broker.partition.partition import Partition
-from broker.remote.bucket import BucketError
-from broker.tiering.store import Store
+from broker.remote.limits import BackupLimits
+from broker.remote.requests import TRANSFERS
+from broker.remote.store import Store
 from wal.api import GroupLog, ReadJob, StartState
 
-READ_BYTES = 4 << 20
-SHARED_BYTES = 1 << 20
-"""Smaller pieces share an object."""
 MERGED = 8
 """So many small pieces of one level are uploaded again as one. The manifest then grows with the data, not with time."""
-STEP_BYTES = 256 << 20
-"""A failure costs at most this much of a node's uploads."""
 UPLOADS_MAX = 4
+UPLOAD_RETRIES = 1
+"""A second try is cheaper than a new step, and than the new cut that comes with it."""
 
 
 class Overtaken(BackupError):
@@ -96,6 +94,7 @@ class Saver:
     def __init__(self, store: Store, new_id: Callable[[], bytes], number: int, time_ms: int, complete_ms: int) -> None:
         self._store, self._new_id, self._number = store, new_id, number
         self._time_ms, self._complete_ms = time_ms, complete_ms
+        self._limits = store.limits.backup
         self._name = data_name(number, new_id())
         self._shared = bytearray()
         self._uploads: deque[asyncio.Task[None]] = deque()
@@ -104,22 +103,15 @@ class Saver:
 
     @property
     def full(self) -> bool:
-        return self.size_bytes >= STEP_BYTES
+        return self.size_bytes >= self._limits.step_bytes
 
     async def flush(self) -> None:
         await self._put_shared()
         while self._uploads:
             await self._uploads.popleft()
 
-    async def _upload(self, name: str, data: bytes) -> None:
-        """A second try is cheaper than a new step, and than the new cut that comes with it."""
-        try:
-            await self._store.call(lambda bucket: bucket.put(name, data))
-        except BucketError:
-            await self._store.call(lambda bucket: bucket.put(name, data))
-
     async def _put(self, name: str, data: bytes) -> None:
-        account = self._store.memory.account("remote transfers")
+        account = self._store.memory.account(TRANSFERS)
 
         def ended(task: asyncio.Task[None]) -> None:
             account.add(-len(data))
@@ -130,7 +122,7 @@ class Saver:
             await self._uploads.popleft()
         account.add(len(data))
         self.last_name = name
-        self._uploads.append(asyncio.ensure_future(self._upload(name, data)))
+        self._uploads.append(asyncio.ensure_future(self._store.put(name, data, UPLOAD_RETRIES)))
         self._uploads[-1].add_done_callback(ended)
 
     async def _put_shared(self) -> None:
@@ -140,13 +132,13 @@ class Saver:
 
     async def _piece(self, data: bytes, index: int, end_offset: int, level: int = 0) -> Piece:
         self.size_bytes += len(data)
-        if len(data) >= SHARED_BYTES:
+        if len(data) >= self._limits.shared_bytes:
             name, position = data_name(self._number, self._new_id()), 0
             await self._put(name, data)
         else:
             name, position = self._name, len(self._shared)
             self._shared += data
-            if len(self._shared) >= READ_BYTES:
+            if len(self._shared) >= self._limits.piece_bytes:
                 await self._put_shared()
         return Piece(name, position, len(data), crc32c(data), index, end_offset, level)
 
@@ -174,9 +166,9 @@ class Saver:
             return await self._begin_with(Chain(), cut.state, cut)
         log, level = cut.partition.group.log, 0
         if cut.first_offset < 0:
-            if not continues(chain, cut, self._time_ms - max(chain.read_ms, self._complete_ms)):
+            if not continues(chain, cut, self._time_ms - max(chain.read_ms, self._complete_ms), self._limits):
                 chain = Chain(read_ms=self._time_ms)
-            chain, level = _without_merged(chain, log)
+            chain, level = _without_merged(chain, log, self._limits.piece_bytes)
             cut.first_offset = chain.end_offset
         chain = await self._maybe_move_start(chain, cut)
         while chain.index < cut.index:
@@ -187,7 +179,7 @@ class Saver:
                 if log.first_index > chain.index + 1:
                     raise Overtaken(f"the start of {cut.name} has moved during the backup")
                 continue
-            job = log.read_job(chain.index + 1, READ_BYTES)
+            job = log.read_job(chain.index + 1, self._limits.piece_bytes)
             await cut.read(job)
             entries = [entry for entry in job.entries if entry.index - entry.merged <= cut.index]
             if entries and entries[0].index - entries[0].merged <= chain.index + 1:
@@ -203,7 +195,7 @@ def _compacted_offset(log: GroupLog) -> int:
     return max((segment.end_offset for segment in log.segments() if segment.rewritten_ms >= 0), default=0)
 
 
-def continues(chain: Chain, cut: Cut, age_ms: int) -> bool:
+def continues(chain: Chain, cut: Cut, age_ms: int, limits: BackupLimits) -> bool:
     """Whether the log can be appended to `chain`, which has missed the last `age_ms`. Otherwise the partition is uploaded again."""
     log, config = cut.partition.group.log, cut.partition.config
     if not 0 < chain.index <= cut.index or log.term(chain.index) not in (None, chain.term):
@@ -211,7 +203,7 @@ def continues(chain: Chain, cut: Cut, age_ms: int) -> bool:
     if chain.start is not None and chain.start.end_offset > cut.needless_offset:
         return False  # the topic is no longer tiered
     compacted = _compacted_offset(log)
-    if compacted and _size(chain.pieces) > 2 * log.size_bytes + SHARED_BYTES:
+    if compacted and _size(chain.pieces) > 2 * log.size_bytes + limits.shared_bytes:
         return False
     # As for a consumer, a tombstone after the chain's end is safe for delete.retention.ms. A new leader may have received a compacted log.
     new_leader = config.compacted and (chain.reader_term or chain.term) != cut.term and cut.partition.high_watermark > chain.end_offset
@@ -220,13 +212,13 @@ def continues(chain: Chain, cut: Cut, age_ms: int) -> bool:
     return 2 * age_ms < config.delete_retention_ms or not (new_leader or compacted > chain.end_offset)
 
 
-def _without_merged(chain: Chain, log: GroupLog) -> tuple[Chain, int]:
+def _without_merged(chain: Chain, log: GroupLog, piece_bytes: int) -> tuple[Chain, int]:
     """The part of `chain` that needs no new upload, and the level of the next piece."""
     pieces, level = list(chain.pieces), 0
     compacted = _compacted_offset(log) if len(pieces) >= MERGED else 0
     while len(pieces) >= MERGED and pieces[-MERGED].end_offset >= compacted and log.term(pieces[-MERGED].index) is not None:
         tail = pieces[1 - MERGED :]
-        if any(piece.level != level for piece in tail) or _size(tail) > READ_BYTES:
+        if any(piece.level != level for piece in tail) or _size(tail) > piece_bytes:
             break
         del pieces[1 - MERGED :]
         level += 1

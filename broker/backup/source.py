@@ -15,7 +15,8 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTION
 from broker.coordinator.transactions.service import TransactionService
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
-from broker.tiering.store import Store
+from broker.remote.pins import Pins
+from broker.remote.store import Store
 from chronik._base.errors import WalError
 from raft.api import Clock
 from wal.entry import GroupId
@@ -29,6 +30,8 @@ PAUSE_MS = 2_000
 """Commits wait for a cut at most this long."""
 MARKERS_MS = 200
 HOLD_MS = 60_000
+"""The logs stay pinned this long after a step."""
+FOREVER_MS = 1 << 62
 
 
 def step_of(topic: str) -> Step:
@@ -40,7 +43,10 @@ def place_of(store: Store) -> int:
 
 
 class Request(msgspec.Struct, frozen=True):
-    """`place`: checksum of the sender's remote.url. `hold`: see `Source.holds`. The other fields are those of `Saver`."""
+    """`place`: checksum of the sender's remote.url. The fields after `hold` are those of `Saver`.
+
+    `hold`: pin the logs, because compaction or the release of tiered records has overtaken this backup.
+    """
 
     attempt: bytes
     place: int
@@ -69,24 +75,36 @@ class Response(msgspec.Struct):
 
 class Source:
     def __init__(
-        self, partitions: Mapping[GroupId, Partition], transactions: TransactionService, store: Store, clock: Clock, new_id: Callable[[], bytes]
+        self,
+        partitions: Mapping[GroupId, Partition],
+        transactions: TransactionService,
+        store: Store,
+        pins: Pins,
+        clock: Clock,
+        new_id: Callable[[], bytes],
     ) -> None:
         self._partitions, self._transactions, self._store, self._clock, self._new_id = partitions, transactions, store, clock, new_id
+        self._pins = pins
         self._attempt = b""
         self._cuts: dict[bytes, Cut] = {}
         self._hold = False
-        self._saving = self._asked_ms = 0
+        self._saving = 0
         self.written_bytes = 0
 
-    def holds(self) -> bool:
-        """Whether compaction and the release of tiered records must wait, because they have overtaken a backup that is still running."""
-        return self._hold and (self._saving > 0 or self._clock.now_ms() < self._asked_ms + HOLD_MS)
+    def _update_pin(self) -> None:
+        if not self._hold:
+            self._pins.unpin_logs()
+        elif self._saving:
+            self._pins.pin_logs(FOREVER_MS)
+        else:
+            self._pins.pin_logs(HOLD_MS)
 
     async def answer(self, _sender: int, payload: bytes) -> bytes:
         request = msgspec.msgpack.decode(payload, type=Request)
         if request.attempt != self._attempt or request.step == "end":
             self._attempt, self._cuts = request.attempt, {}
         self._hold, response = request.hold, Response()
+        self._update_pin()
         try:
             if request.place != place_of(self._store):
                 raise BackupError("its remote.url differs from that of the other nodes")
@@ -101,7 +119,6 @@ class Source:
                 response = await self._note(request.step, self._cuts)
         except (BackupError, BucketError, OSError, WalError) as error:
             response = Response(error=str(error) or repr(error))
-        self._asked_ms = self._clock.now_ms()
         return msgspec.msgpack.encode(response)
 
     async def _pause(self) -> Response:
@@ -137,6 +154,7 @@ class Source:
         """A partition that fails does not cost the progress of the others."""
         saver, response = Saver(self._store, self._new_id, request.number, request.time_ms, request.complete_ms), Response()
         self._saving += 1
+        self._update_pin()
         try:
             for group, chain in request.chains.items():
                 if group not in cuts or cuts is not self._cuts:
@@ -152,6 +170,7 @@ class Source:
             await saver.flush()
         finally:
             self._saving -= 1
+            self._update_pin()
         self.written_bytes += saver.size_bytes
         response.uploaded = saver.last_name
         return response

@@ -10,8 +10,8 @@ import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import Archive, BackupError, Manifest, Piece, manifest_name
-from broker.remote.bucket import Bucket, BucketError, MissingObject
-from broker.tiering.store import Store
+from broker.remote.bucket import BucketError, MissingObject, Readable
+from broker.remote.store import Store
 
 OBJECTS_PER_STEP = 8
 
@@ -49,7 +49,7 @@ class Verifier:
 
         async def check(name: str) -> None:
             try:
-                size_bytes = await self._store.call(checks[name])
+                size_bytes = await self._store.read(checks[name])
                 found.size_bytes += size_bytes
             except (BackupError, MissingObject) as error:
                 found.unusable.add(name)
@@ -69,12 +69,12 @@ def _by_object(manifest: Manifest) -> dict[str, list[Piece]]:
     return found
 
 
-def _check_manifest(number: int, bucket: Bucket) -> int:
+def _check_manifest(number: int, bucket: Readable) -> int:
     Archive(bucket).manifest(number)
     return 0
 
 
-def _check_data(pieces: list[Piece], bucket: Bucket) -> int:
+def _check_data(pieces: list[Piece], bucket: Readable) -> int:
     data = memoryview(bucket.get(pieces[0].name))
     for piece in pieces:
         part = data[piece.position : piece.position + piece.size_bytes]

@@ -14,6 +14,7 @@ from broker.io.clock import LoopClock, wall_time_ms
 from broker.io.disk import Done, NodeDisk, Runs
 from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
+from broker.remote.access import BucketAccess
 from raft.api import Clock, Disk
 from wal import system
 from wal.filesystem import FileSystem
@@ -32,7 +33,7 @@ class LocalDisk(Disk, Protocol):
 class Environment(NamedTuple):
     """`open_disk` starts the disk threads, once the logs are recovered. `wal`: sizes in the log that no setting changes. `start_helper` starts a
     process for compaction, which writes to the given directory; None where that is not possible. `thread_time`: CPU seconds of the
-    calling thread."""
+    calling thread. `buckets`: the way to the object stores of tiering and backup."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -44,6 +45,7 @@ class Environment(NamedTuple):
     wal: WalSettings
     start_helper: Callable[[str], Channel] | None = None
     thread_time: Callable[[], float] = lambda: 0.0
+    buckets: BucketAccess = BucketAccess()
 
 
 def start_compaction(directory: str) -> HelperProcess:

@@ -159,8 +159,7 @@ class Node:
         serve_remembered(base, self.health.neighbours)
         await check_not_older(base)
         found = await joining.find()
-        member = Member(base, joining.create_meta(found), self.health.usual_time_ms)
-        member.tiering.short_of_disk = self._operations.deleted_topics.short_of_disk
+        member = Member(base, joining.create_meta(found), self.health.usual_time_ms, self.health.short_of_disk)
         self._take_part(joining, member)
         progress.stage = "catching_up"
         await joining.register(member)

@@ -8,28 +8,9 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from broker.partition.transactions import AbortedIndex
+from broker.remote.spans import Span
 from chronik._kafka.errors import ErrorCode
 from wal.entry import Entry
-
-
-class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range of bytes in an object, which stands for the records from `first_offset` to before `end_offset`.
-
-    At level 0 the bytes are a block of records, and above it a list of spans. `size_bytes` counts the batches of all blocks below.
-    Retention counts from `newest_ms`, which is the time of the upload for records without timestamps.
-    """
-
-    level: int
-    first_offset: int
-    end_offset: int
-    size_bytes: int
-    max_timestamp: int
-    newest_ms: int
-    url: str
-    name: str
-    position: int
-    length: int
-    crc: int
 
 
 class TierState(msgspec.Struct, frozen=True, array_like=True):

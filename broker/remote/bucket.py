@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 from broker.config import RemoteConfig
@@ -31,6 +31,16 @@ class Stored(NamedTuple):
     name: str
     size: int
     modified_ms: int
+
+
+class Readable(Protocol):
+    """The part of `Bucket` that needs no owner check."""
+
+    def get(self, name: str, start: int = 0, end: int | None = None) -> bytes: ...
+
+    def list(self, folder: str = "") -> Sequence[Stored]: ...
+
+    def folders(self, folder: str) -> Sequence[str]: ...
 
 
 class Bucket:

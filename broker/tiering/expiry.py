@@ -7,9 +7,10 @@ from dataclasses import replace
 
 from broker.partition.partition import Partition
 from broker.partition.retention import entries_bytes, expired
-from broker.partition.tier_state import Span, TierState
+from broker.partition.tier_state import TierState
+from broker.remote.spans import Span
+from broker.tiering.cache import SpanCache
 from broker.tiering.objects import parse_name
-from broker.tiering.store import Store
 from wal.api import SegmentSummary
 
 NEVER_MS = 1 << 62
@@ -35,23 +36,23 @@ def releasable(partition: Partition, segments: Sequence[SegmentSummary], now_ms:
     return found.offset if found else 0
 
 
-async def live_bytes(store: Store, spans: Sequence[Span], start: int) -> int:
+async def live_bytes(cache: SpanCache, spans: Sequence[Span], start: int) -> int:
     """The size of the blocks that have records from `start` on."""
     size = 0
     for span in spans:
         if span.end_offset > start:
-            size += await live_bytes(store, await store.children(span), start) if span.level and span.first_offset < start else span.size_bytes
+            size += await live_bytes(cache, await cache.children(span), start) if span.level and span.first_offset < start else span.size_bytes
     return size
 
 
-async def expired_offset(store: Store, partition: Partition, now_ms: int) -> tuple[int, int]:
+async def expired_offset(cache: SpanCache, partition: Partition, now_ms: int) -> tuple[int, int]:
     """The log start that retention demands, and when more expires by age. Records in both tiers count once, and failed uploads never."""
     config, tier, offset = partition.config, partition.tier, partition.log_start_offset
     surplus = -1
     if config.retention_bytes >= 0:
         segments = partition.shares.record_bytes(partition.segments())
         local = sum(entries_bytes(one) for one in segments if tier.end_offset <= one.first_offset < one.end_offset)
-        surplus = local + await live_bytes(store, tier.spans, offset) - config.retention_bytes
+        surplus = local + await live_bytes(cache, tier.spans, offset) - config.retention_bytes
     stack = list(reversed(tier.spans)) if surplus >= 0 or config.retention_ms >= 0 else []
     while stack:
         span = stack.pop()
@@ -61,24 +62,24 @@ async def expired_offset(store: Store, partition: Partition, now_ms: int) -> tup
         if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < now_ms - span.newest_ms:
             offset, surplus = span.end_offset, surplus - span.size_bytes
         elif span.level:
-            stack += reversed(await store.children(span))
+            stack += reversed(await cache.children(span))
         else:
             return offset, span.newest_ms + config.retention_ms if config.retention_ms >= 0 else NEVER_MS
     return offset, NEVER_MS
 
 
-async def orphans(store: Store, names: Sequence[str], tier: TierState, log_start_offset: int) -> list[str]:
+async def orphans(cache: SpanCache, names: Sequence[str], tier: TierState, log_start_offset: int) -> list[str]:
     """Return the objects of failed uploads, which overlap the ones that took their place.
 
     `tier` may be outdated. Every later command adds only objects that end after its end, and these are left alone.
     """
-    ours = await store.on_thread(lambda: sorted((*parsed, name) for name in names if (parsed := parse_name(name))))
+    ours = await cache.requests.on_thread(lambda: sorted((*parsed, name) for name in names if (parsed := parse_name(name))))
     found = []
     reached = (0, 0)
     for at, (level, first, end, name) in enumerate(ours):
         overlaps = (level, first) < reached or (at + 1 < len(ours) and ours[at + 1][:2] < (level, end))
         reached = max(reached, (level, end))
         suspect = overlaps and log_start_offset < end <= tier.end_offset
-        if suspect and all(span.name != name for span in await store.path(tier.spans, end - 1)):
+        if suspect and all(span.name != name for span in await cache.path(tier.spans, end - 1)):
             found.append(name)
     return found

@@ -12,8 +12,8 @@ import msgspec
 from broker.metrics import GAUGE, Family, Sample, counter
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
+from broker.tiering.cache import SpanCache
 from broker.tiering.service import Tiering
-from broker.tiering.store import Store
 from wal.entry import GroupId
 
 METHOD_INSPECT = "tier.inspect"
@@ -28,7 +28,7 @@ async def inspect(tiering: Tiering, backup: object, payload: bytes) -> bytes:
         led = [key for key, one in partitions.items() if one.leadership()[1]]
         return msgspec.msgpack.encode({"rows": list(rows(tiering)), "led": led, "backup": backup})
     partition = partitions.get(GroupId(group))
-    return msgspec.msgpack.encode(await verify(tiering.store, partition, offset) if partition is not None and partition.leadership()[1] else None)
+    return msgspec.msgpack.encode(await verify(tiering.cache, partition, offset) if partition is not None and partition.leadership()[1] else None)
 
 
 def rows(tiering: Tiering) -> Iterator[dict[str, Any]]:
@@ -57,8 +57,8 @@ def rows(tiering: Tiering) -> Iterator[dict[str, Any]]:
 
 def tier_families(tiering: Tiering) -> Iterator[Family]:
     yield counter("chronik_remote_written_bytes_total", "Bytes of tiered topics written to the bucket.", tiering.store.written_bytes)
-    yield counter("chronik_remote_read_bytes_total", "Bytes of tiered topics read from the bucket.", tiering.store.read_bytes)
-    yield counter("chronik_remote_requests_total", "Requests to the bucket for tiered topics.", tiering.store.requests)
+    yield counter("chronik_remote_read_bytes_total", "Bytes of tiered topics read from the bucket.", tiering.cache.requests.downloaded_bytes)
+    yield counter("chronik_remote_requests_total", "Requests to the bucket for tiered topics.", tiering.cache.requests.count)
     found = list(rows(tiering))
     for name, field, text in (
         ("chronik_remote_bytes", "remote_bytes", "Estimated bytes of records in the bucket (reported by leaders)."),
@@ -70,7 +70,7 @@ def tier_families(tiering: Tiering) -> Iterator[Family]:
         yield Family(name, GAUGE, text, tuple(Sample({"topic": topic}, size) for topic, size in totals.items()))
 
 
-async def verify(store: Store, partition: Partition, offset: int) -> dict[str, Any]:
+async def verify(cache: SpanCache, partition: Partition, offset: int) -> dict[str, Any]:
     """Download and check the next few blocks from `offset` on, and their indexes. The caches do not count."""
     offset, tier = max(offset, partition.log_start_offset), partition.tier
     path = []
@@ -83,14 +83,14 @@ async def verify(store: Store, partition: Partition, offset: int) -> dict[str, A
                 return {"next_offset": tier.end_offset, "size_bytes": 0, "errors": [f"no object holds offset {offset}"]}
             path.append(span)
             try:
-                spans = tuple(await store.children(span)) if span.level else ()
+                spans = tuple(await cache.children(span)) if span.level else ()
             except BucketError as error:
                 errors.append(f"offsets {span.first_offset} to {span.end_offset - 1}: {error}")
                 spans = ()
             if not spans:
                 offset = span.end_offset
     path = list(dict.fromkeys(path))
-    for span, result in zip(path, await asyncio.gather(*map(store.download, path), return_exceptions=True), strict=True):
+    for span, result in zip(path, await asyncio.gather(*map(cache.requests.download, path), return_exceptions=True), strict=True):
         if isinstance(result, BaseException) and span.end_offset > partition.log_start_offset:
             errors.append(f"offsets {span.first_offset} to {span.end_offset - 1}: {result}")
     return {"next_offset": offset, "size_bytes": sum(one.size_bytes for one in path if not one.level), "errors": list(dict.fromkeys(errors))}

@@ -10,22 +10,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from broker.partition.partition import Partition
-from broker.partition.tier_state import Span, TierState
+from broker.partition.tier_state import TierState
+from broker.remote.requests import TRANSFERS
+from broker.remote.spans import Span
+from broker.remote.store import Store
+from broker.tiering.cache import SpanCache
 from broker.tiering.expiry import expired_offset, orphans
-from broker.tiering.objects import BLOCK_BYTES, object_name, pack_index, pack_records, parse_name
-from broker.tiering.store import Store
+from broker.tiering.objects import object_name, pack_index, pack_records, parse_name
 from chronik._base.errors import check
 from wal.entry import Entry
 
-OBJECT_BYTES = 16 << 20
 ENTRY_BYTES = 400
 """The memory of an entry without its payload."""
-FANOUT = 16
 COMMIT_POLLS = 500
-VERSIONS_PER_FOLDER = 500
-"""Objects are spread over numbered folders, so that no step lists all objects of a partition."""
-DELETES_MAX = 64
-"""Of one step, so that uploads go on while much is deleted."""
 
 
 class Interrupted(Exception):
@@ -35,9 +32,11 @@ class Interrupted(Exception):
 class TierLeader:
     """One per partition and term. `may_have_orphans`: an upload of this or an earlier leader may have failed."""
 
-    def __init__(self, partition: Partition, store: Store, folder: str, new_id: Callable[[], bytes]) -> None:
+    def __init__(self, partition: Partition, store: Store, cache: SpanCache, folder: str, new_id: Callable[[], bytes]) -> None:
         self.partition, self.term = partition, partition.leader_epoch
         self._store, self._folder, self._new_id = store, folder, new_id
+        self._cache = cache
+        self._limits = store.limits.tiering
         self._committing = asyncio.Lock()  # a release does not wait for the requests of an upload
         self._oldest_folder = ""  # a directory keeps the empty ones before it
         self.may_have_orphans = True
@@ -55,7 +54,7 @@ class TierLeader:
 
     @property
     def folder_number(self) -> int:
-        return self.partition.tier.version // VERSIONS_PER_FOLDER
+        return self.partition.tier.version // self._limits.versions_per_folder
 
     def _folder_at(self, number: int) -> str:
         return f"{self._folder}/{number:08}"
@@ -85,7 +84,7 @@ class TierLeader:
         while offset < end and left_bytes > 0:
             if not self.leads:
                 raise Interrupted("the leader has changed")
-            job = group.log.read_job_at_offset(offset, min(left_bytes, 4 * BLOCK_BYTES))
+            job = group.log.read_job_at_offset(offset, min(left_bytes, 4 * self._limits.block_bytes))
             done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
             group.read(job, done.set_result)
             error = await asyncio.shield(done)
@@ -97,8 +96,8 @@ class TierLeader:
 
     async def upload(self, end: int, now_ms: int) -> None:
         """Add one object with the next records before `end`."""
-        size_bytes = min(OBJECT_BYTES, self._store.memory.limit_bytes // 64)
-        account = self._store.memory.account("remote transfers")
+        size_bytes = min(self._limits.object_bytes, self._store.memory.limit_bytes // 64)
+        account = self._store.memory.account(TRANSFERS)
         account.add(2 * size_bytes)
         try:
             await self._upload(end, size_bytes, now_ms)
@@ -114,14 +113,15 @@ class TierLeader:
         aborted = partition.producers.transactions.aborted.part(start, end)
         folder = self._folder_at(self.folder_number)
         name = object_name(folder, start, end, 1, self._new_id())
-        span, data = await store.on_thread(partial(pack_records, entries, start, end, aborted, store.url, name, now_ms))
+        span, data = await store.on_thread(partial(pack_records, entries, start, end, aborted, store.url, name, now_ms, self._limits.block_bytes))
         await store.put(name, data)
         spans = [*(one for one in before.spans if one.end_offset > partition.log_start_offset), span]
-        while len(spans) >= FANOUT and spans[-FANOUT].level == span.level:
-            name = object_name(folder, spans[-FANOUT].first_offset, end, span.level + 1, self._new_id())
-            span, data = pack_index(spans[-FANOUT:], store.url, name)
+        fanout = self._limits.fanout
+        while len(spans) >= fanout and spans[-fanout].level == span.level:
+            name = object_name(folder, spans[-fanout].first_offset, end, span.level + 1, self._new_id())
+            span, data = pack_index(spans[-fanout:], store.url, name)
             await store.put(name, data)
-            spans[-FANOUT:] = [span]
+            spans[-fanout:] = [span]
         await self._commit_spans(before, spans, end_offset=end)
 
     async def release(self, offset: int) -> None:
@@ -139,7 +139,7 @@ class TierLeader:
         partition = self.partition
         inputs = partition.config, partition.log_start_offset, partition.tier.end_offset, partition.high_watermark
         if inputs != self._expiry[0] or now_ms > self._expiry[2]:
-            offset, until_ms = await expired_offset(self._store, partition, now_ms)
+            offset, until_ms = await expired_offset(self._cache, partition, now_ms)
             self._expiry = inputs, offset, until_ms
         return self._expiry[1]
 
@@ -147,7 +147,7 @@ class TierLeader:
         """Only the last two folders can have any, because this also runs when a folder is full."""
         store, tier, start, last = self._store, self.partition.tier, self.partition.log_start_offset, self.folder_number
         names = [name for number in range(max(last - 1, 0), last + 1) for name in await store.names(self._folder_at(number))]
-        await store.delete(await orphans(store, names, tier, start))
+        await store.delete(await orphans(self._cache, names, tier, start))
         self.may_have_orphans, self.checked_folder = False, last
 
     async def sweep(self, offset: int) -> bool:
@@ -158,8 +158,8 @@ class TierLeader:
                 self._oldest_folder = folder
             ends = {name: parsed[2] for name in await store.names(folder) if (parsed := parse_name(name))}
             old = [name for name, end in ends.items() if end <= offset]
-            await store.delete(old[:DELETES_MAX])
-            if len(old) > DELETES_MAX:
+            await store.delete(old[: self._limits.deletes_per_step])
+            if len(old) > self._limits.deletes_per_step:
                 return False
             if ends and not old:
                 break

@@ -10,17 +10,16 @@ import msgspec
 from crc32c import crc32c
 
 from broker.partition.reading import Cursors, gather
-from broker.partition.tier_state import Block, Span
+from broker.partition.tier_state import Block
 from broker.partition.transactions import AbortedIndex
 from broker.remote.bucket import BucketError
+from broker.remote.spans import Span, unpack_index
 from chronik._kafka.records.contents import timed_batches
 from wal.entry import Buffer, Entry, EntryKind
 
-BLOCK_BYTES = 1 << 20
 _MAGIC = b"CHT1"
 _TRAILER = struct.Struct("<II4s")
 _NAME = re.compile(r".*/(\d{20})-(\d{20})-(\d+)-[0-9a-f]{32}")
-_spans = msgspec.msgpack.Decoder(tuple[Span, ...])
 
 
 def object_name(folder: str, first_offset: int, end_offset: int, level: int, unique: bytes) -> str:
@@ -33,7 +32,7 @@ def parse_name(name: str) -> tuple[int, int, int] | None:
     return (int(found[3]), int(found[1]), int(found[2])) if found else None
 
 
-def _blocks(entries: Sequence[Entry], start: int, end: int) -> Iterator[tuple[int, int, list[Buffer]]]:
+def _blocks(entries: Sequence[Entry], start: int, end: int, block_bytes: int) -> Iterator[tuple[int, int, list[Buffer]]]:
     """Yield (first offset, end offset, batches) without a gap from `start` to `end`."""
     chunks: list[Buffer] = []
     size, offset, cursors = 0, start, Cursors()
@@ -41,7 +40,7 @@ def _blocks(entries: Sequence[Entry], start: int, end: int) -> Iterator[tuple[in
         while offset < min(end, entry.base_offset + entry.record_count):
             if entry.base_offset > offset:
                 raise BucketError(f"the local log has returned no entry for offset {offset}")
-            more, more_bytes, reached = gather((entry,), offset, end, BLOCK_BYTES - size, not size, cursors)
+            more, more_bytes, reached = gather((entry,), offset, end, block_bytes - size, not size, cursors)
             if reached > offset:
                 chunks += more
                 size, offset = size + more_bytes, reached
@@ -55,12 +54,14 @@ def _blocks(entries: Sequence[Entry], start: int, end: int) -> Iterator[tuple[in
     yield start, end, chunks
 
 
-def pack_records(entries: Sequence[Entry], start: int, end: int, aborted: AbortedIndex, url: str, name: str, now_ms: int) -> tuple[Span, bytes]:
+def pack_records(
+    entries: Sequence[Entry], start: int, end: int, aborted: AbortedIndex, url: str, name: str, now_ms: int, block_bytes: int
+) -> tuple[Span, bytes]:
     """Return the object for the records from `start` to before `end`, and the span of its index."""
     parts: list[Buffer] = []
     spans: list[Span] = []
     position = 0
-    for first, stop, chunks in _blocks(entries, start, end):
+    for first, stop, chunks in _blocks(entries, start, end, block_bytes):
         newest = max((batch[4] for batch in timed_batches(chunks)), default=-1)
         size, rows, crc = sum(map(len, chunks)), aborted.part(first, stop).encode(), 0
         for chunk in (*chunks, rows):
@@ -78,16 +79,6 @@ def pack_index(spans: Sequence[Span], url: str, name: str, position: int = 0) ->
     totals = sum(one.size_bytes for one in spans), max(one.max_timestamp for one in spans), max(one.newest_ms for one in spans)
     span = Span(first.level + 1, first.first_offset, spans[-1].end_offset, *totals, url, name, position, len(data), crc32c(data))
     return span, data + _TRAILER.pack(span.length, span.crc, _MAGIC)
-
-
-def check_bytes(span: Span, data: bytes) -> bytes:
-    if len(data) != span.length or crc32c(data) != span.crc:
-        raise BucketError(f"{span.url}/{span.name} is damaged: wrong checksum for offsets {span.first_offset} to {span.end_offset - 1}")
-    return data
-
-
-def unpack_index(data: bytes) -> tuple[Span, ...]:
-    return _spans.decode(data)
 
 
 def index_of(data: bytes) -> tuple[Span, ...]:

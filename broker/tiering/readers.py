@@ -8,9 +8,9 @@ import msgspec
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
-from broker.partition.tier_state import Span
 from broker.remote.bucket import BucketError
-from broker.tiering.store import FAILING, Store
+from broker.remote.requests import FAILING, Requests
+from broker.remote.spans import Span
 from raft.api import Clock
 from wal.troubles import Troubles
 
@@ -21,8 +21,8 @@ RETRY_MS = 3_000
 class Readers:
     """`failures`: by broker, why it cannot read the bucket."""
 
-    def __init__(self, node_id: int, store: Store, clock: Clock, links: Links, tasks: Tasks, troubles: Troubles) -> None:
-        self._store, self._clock, self._links, self._tasks, self._troubles = store, clock, links, tasks, troubles
+    def __init__(self, node_id: int, requests: Requests, clock: Clock, links: Links, tasks: Tasks, troubles: Troubles) -> None:
+        self._requests, self._clock, self._links, self._tasks, self._troubles = requests, clock, links, tasks, troubles
         self._confirmed = {node_id}
         self._asking: set[int] = set()
         self._retry_ms: dict[int, int] = {}
@@ -55,10 +55,10 @@ class Readers:
             self._confirmed.add(broker)
 
     async def _serve(self, _sender: int, payload: bytes) -> bytes:
-        if not self._store.url:
+        if not self._requests.url:
             return b"has no remote.url"
         try:
-            await self._store.download(msgspec.msgpack.decode(payload, type=Span))
+            await self._requests.download(msgspec.msgpack.decode(payload, type=Span))
         except BucketError as error:
             return str(error).encode()
         return b""

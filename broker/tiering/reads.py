@@ -10,10 +10,11 @@ from itertools import islice
 from broker.io.tasks import Tasks
 from broker.partition.api import SLOW
 from broker.partition.lookup import Answer, Found, Newest, Wanted, search
-from broker.partition.tier_state import Block, Blocks, Span, TierState
+from broker.partition.tier_state import Block, Blocks, TierState
 from broker.remote.bucket import BucketError
+from broker.remote.spans import Span
+from broker.tiering.cache import SpanCache
 from broker.tiering.objects import unpack_block
-from broker.tiering.store import Store
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from raft.api import Clock
@@ -37,8 +38,8 @@ class Reads:
     `_stalled`: a read is overdue, and none has ended since. No reader waits then, because a fetch would wait again for each of its partitions.
     """
 
-    def __init__(self, store: Store, clock: Clock, tasks: Tasks, troubles: Troubles) -> None:
-        self._store, self._clock, self._tasks, self._troubles = store, clock, tasks, troubles
+    def __init__(self, cache: SpanCache, clock: Clock, tasks: Tasks, troubles: Troubles) -> None:
+        self._cache, self._clock, self._tasks, self._troubles = cache, clock, tasks, troubles
         self._waiting: dict[_Key, list[tuple[int, Blocks]] | ErrorCode] = {}
         self._active: dict[str, int] = {}  # the time of each partition's last read, oldest first
         self._stalled = False
@@ -61,8 +62,8 @@ class Reads:
     def _cached(self, tier: TierState, offset: int, max_bytes: int) -> list[Block]:
         """The blocks from `offset` on that are at hand. One that begins before it does not count, because little of it may be left."""
         found: list[Block] = []
-        for span in islice(self._store.walk(tier.spans, offset), BLOCKS_MAX):
-            if max_bytes <= 0 or span.level or span.first_offset > offset or (data := self._store.cached(span)) is None:
+        for span in islice(self._cache.walk(tier.spans, offset), BLOCKS_MAX):
+            if max_bytes <= 0 or span.level or span.first_offset > offset or (data := self._cache.cached(span)) is None:
                 break
             if found and not span.length:
                 break  # a restore may have lost the marker of an abort here, and clients keep aborts until the end of a response
@@ -84,8 +85,8 @@ class Reads:
         timer = asyncio.get_running_loop().call_later(PATIENCE_MS / 1000, self._give_up, key)
         try:
             try:
-                span = (await self._store.path(tier.spans, key[1]))[-1]
-                block = unpack_block(span, await self._store.load(span))
+                span = (await self._cache.path(tier.spans, key[1]))[-1]
+                block = unpack_block(span, await self._cache.load(span))
             finally:
                 timer.cancel()
             self._stalled = False
@@ -105,18 +106,18 @@ class Reads:
         active[partition] = now_ms
         while active[oldest := next(iter(active))] < now_ms - ACTIVE_MS:
             del active[oldest]
-        return 0 if last_ms is None or last_ms < now_ms - ACTIVE_MS else min(AHEAD_BYTES, self._store.cache_bytes // 2 // len(active))
+        return 0 if last_ms is None or last_ms < now_ms - ACTIVE_MS else min(AHEAD_BYTES, self._cache.cache_bytes // 2 // len(active))
 
     def _read_ahead(self, tier: TierState, offset: int, max_bytes: int) -> None:
         """Indexes are read twice as far ahead as blocks, because their blocks can only be requested after them."""
         if max_bytes <= 1:
             return  # consumer lag only wants a timestamp
         left_bytes = share_bytes = self._share_bytes(tier.spans[0].name)
-        for span in islice(self._store.walk(tier.spans, offset), BLOCKS_MAX):
+        for span in islice(self._cache.walk(tier.spans, offset), BLOCKS_MAX):
             if left_bytes <= -share_bytes or span.first_offset >= tier.local_start_offset:
                 break
             left_bytes -= span.size_bytes
-            if (span.level or left_bytes >= 0) and not self._store.maybe_read_ahead(span):
+            if (span.level or left_bytes >= 0) and not self._cache.maybe_read_ahead(span):
                 break
 
     def search(self, spans: Sequence[Span], start: int, end: int, timestamp_ms: int, done: Answer) -> None:
@@ -140,9 +141,9 @@ class Reads:
         def may_hold(span: Span) -> bool:
             return found is None and span.max_timestamp >= wanted.timestamp and _overlaps(span, wanted)
 
-        async for span in self._store.blocks(spans, may_hold):
-            entry = unpack_block(span, await self._store.load(span)).entry
-            found = await self._store.on_thread(partial(search, (entry,), wanted))
+        async for span in self._cache.blocks(spans, may_hold):
+            entry = unpack_block(span, await self._cache.load(span)).entry
+            found = await self._cache.requests.on_thread(partial(search, (entry,), wanted))
         return found
 
     async def _largest_timestamp(self, spans: Sequence[Span], wanted: Wanted) -> int:
@@ -154,10 +155,10 @@ class Reads:
             if span.first_offset >= wanted.start_offset:
                 largest = span.max_timestamp
             elif span.level:
-                largest = max(largest, await self._largest_timestamp(await self._store.children(span), wanted))
+                largest = max(largest, await self._largest_timestamp(await self._cache.children(span), wanted))
             else:
-                newest, entry = Newest(), unpack_block(span, await self._store.load(span)).entry
-                await self._store.on_thread(partial(newest.search, (entry,), wanted))
+                newest, entry = Newest(), unpack_block(span, await self._cache.load(span)).entry
+                await self._cache.requests.on_thread(partial(newest.search, (entry,), wanted))
                 # DeleteRecords may have cut the batch with that timestamp.
                 if await self._first((span,), wanted._replace(timestamp=newest.timestamp)):
                     largest = max(largest, newest.timestamp)

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Protocol
 
 from broker.io.links import Links
 from broker.io.tasks import Tasks
@@ -18,11 +17,14 @@ from broker.metadata.operations.prefixes import origin_of
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
+from broker.remote.pins import Pins
+from broker.remote.requests import FAILING
+from broker.remote.store import Store
 from broker.replicas.retention import Queues
+from broker.tiering.cache import SpanCache
 from broker.tiering.expiry import releasable, uploadable
 from broker.tiering.leader import Interrupted, TierLeader
 from broker.tiering.readers import Readers
-from broker.tiering.store import FAILING, Store
 from raft.api import Clock
 from wal.api import SegmentSummary
 from wal.entry import GroupId
@@ -33,30 +35,16 @@ log = logging.getLogger("chronik_cluster")
 STUCK = Trouble("remote_stuck", "look at the other problems of this node; records stay on the disks meanwhile", after_ms=30_000, expires_ms=20_000)
 BEHIND = Trouble("remote_behind", "check the speed and the request limits of the bucket; records stay on the disks meanwhile")
 NOT_COMPACTED = Trouble("remote_not_compacted", "set cleanup.policy=delete again, or delete the tiered records", expires_ms=30_000)
-WORKERS = 4
 COSTS_PER_RUN = 2_000
 """A partition costs one. If it is tiered and this node leads it, each segment costs one, too."""
-BEHIND_MS = 300_000
 RETRY_MS = 3_000
 ROLL_MS_MIN = 10_000
-TOPIC_SWEEP_MS = 3_600_000
 FIRST_TOPIC_SWEEP_MS = 60_000
-
-
-class BackupNeeds(Protocol):
-    def holds(self) -> bool:
-        """Whether a running backup needs the records that are on the disks."""
-
-    async def start_offset(self, group: bytes) -> int:
-        """The newest backup points to the objects of a partition from this offset on."""
-
-    async def topics(self) -> set[bytes]:
-        """The ids of the topics in the newest backup."""
 
 
 @dataclass(frozen=True, slots=True)
 class TierContext:
-    """`controls`: this node leads `__meta` with a lease. `keep_ms`: how long older backups and rehearsals may point to deleted records."""
+    """`controls`: this node leads `__meta` with a lease. `short_of_disk` returns the brokers whose disks are nearly full."""
 
     node_id: int
     clock: Clock
@@ -71,8 +59,8 @@ class TierContext:
     controls: Callable[[], bool]
     new_id: Callable[[], bytes]
     check_interval_ms: int
-    keep_ms: int
-    backups: BackupNeeds | None = None
+    short_of_disk: Callable[[], Collection[int]]
+    pins: Pins
 
 
 class TierSettings:
@@ -95,11 +83,12 @@ class TierSettings:
 
 
 class Tiering:
-    """One per node. `short_of_disk` returns the brokers whose disks are nearly full."""
+    """One per node."""
 
-    def __init__(self, context: TierContext, store: Store) -> None:
+    def __init__(self, context: TierContext, store: Store, cache: SpanCache) -> None:
         self.context, self.store = context, store
-        self.short_of_disk: Callable[[], Collection[int]] = tuple
+        self.cache = cache
+        self._limits = store.limits.tiering
         self.failures: dict[GroupId, str] = {}
         self._short: Collection[int] = ()
         self._leaders: dict[GroupId, TierLeader] = {}
@@ -108,7 +97,7 @@ class Tiering:
         self._busy: set[GroupId] = set()
         self._disk_check_ms = 0
         self._workers = 0
-        self._readers = Readers(context.node_id, store, context.clock, context.links, context.tasks, context.troubles)
+        self._readers = Readers(context.node_id, cache.requests, context.clock, context.links, context.tasks, context.troubles)
         self._image: MetadataImage | None = None
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
         self._gone_ms: dict[str, int] = {}
@@ -134,7 +123,7 @@ class Tiering:
             self._round = list(dict.fromkeys((*context.partitions, *self._leaders)))
             self._maybe_sweep_topics(now_ms)
         if self._leaders and now_ms >= self._disk_check_ms:
-            self._short, self._disk_check_ms = self.short_of_disk(), now_ms + RETRY_MS
+            self._short, self._disk_check_ms = context.short_of_disk(), now_ms + RETRY_MS
         left = COSTS_PER_RUN
         while self._round and left > 0:
             left -= 1
@@ -142,7 +131,7 @@ class Tiering:
                 segments = leader.partition.segments()
                 left -= len(segments)
                 self._visit(leader, segments, now_ms)
-        for _ in range(min(len(self._queue), WORKERS - self._workers)):
+        for _ in range(min(len(self._queue), self._limits.workers - self._workers)):
             self._workers += 1
             context.tasks.spawn(self._work())
 
@@ -161,7 +150,7 @@ class Tiering:
         if partition is None or not (partition.config.tiered or partition.tier.version) or partition.observed or not partition.group.serving:
             return None
         folder = f"{self._root()}/{partition.topic_id.hex()}/{partition.index}"
-        leader = self._leaders[group] = TierLeader(partition, self.store, folder, self.context.new_id)
+        leader = self._leaders[group] = TierLeader(partition, self.store, self.cache, folder, self.context.new_id)
         return leader
 
     def _visit(self, leader: TierLeader, segments: Sequence[SegmentSummary], now_ms: int) -> None:
@@ -173,7 +162,7 @@ class Tiering:
         end = self._waiting_end(partition, segments)
         self._watch_backlog(leader, end, now_ms)
         if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
-            leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + context.keep_ms, partition.log_start_offset
+            leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + context.pins.grace_ms, partition.log_start_offset
         due = end or group in self.failures or self._expiry_is_due(leader) or self._sweep_is_due(leader)
         if due and group not in self._busy and now_ms >= leader.retry_ms:
             self._busy.add(group)
@@ -189,7 +178,7 @@ class Tiering:
         partition = leader.partition
         if not end or leader.backlog is None or leader.backlog[1] <= max(partition.tier.end_offset, partition.log_start_offset):
             leader.backlog = (now_ms, end) if end else None
-        elif (waited_ms := now_ms - leader.backlog[0]) >= BEHIND_MS:
+        elif (waited_ms := now_ms - leader.backlog[0]) >= self._limits.behind_ms:
             name = _name(partition)
             self.context.troubles.report(BEHIND, f"{name}: records have waited for their upload for {waited_ms // 60_000} minutes", name)
 
@@ -203,7 +192,7 @@ class Tiering:
         unconfirmed = self._readers.unconfirmed(holders & context.alive(), partition.tier.spans[-1])
         if unconfirmed and (not short or self.store.url.startswith("file:")):  # only a directory can be another one on each node
             return
-        if not short and context.backups is not None and context.backups.holds():
+        if not short and context.pins.logs_pinned:
             return
         if (offset := releasable(partition, segments, context.wall_time_ms(), short)) > partition.local_start_offset:
             leader.releasing = True
@@ -262,7 +251,7 @@ class Tiering:
         partition = leader.partition
         if not (end := self._waiting_end(partition, partition.segments())):
             return
-        await self.store.check_owner(False)  # before the records are read
+        await self.store.check_owner(fresh=False)  # before the records are read
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
         await leader.upload(end, self.context.wall_time_ms())
         leader.may_have_orphans = orphans
@@ -294,9 +283,7 @@ class Tiering:
     async def _sweep(self, leader: TierLeader) -> None:
         if leader.next_sweep is None or not self._sweep_is_due(leader):
             return
-        offset = leader.next_sweep[1]
-        if self.context.backups is not None:
-            offset = min(offset, await self.context.backups.start_offset(leader.partition.group_id))
+        offset = await self.context.pins.deletable_below(leader.partition.group_id, leader.next_sweep[1])
         if await leader.sweep(offset):
             leader.next_sweep = None
 
@@ -313,25 +300,25 @@ class Tiering:
         if self._topic_sweep_ms is None:
             self._topic_sweep_ms = now_ms + (0 if self._topics else FIRST_TOPIC_SWEEP_MS)
         if now_ms >= self._topic_sweep_ms or not before <= self._topics:
-            self._sweeping, self._topic_sweep_ms = True, now_ms + TOPIC_SWEEP_MS
+            self._sweeping, self._topic_sweep_ms = True, now_ms + self._limits.topic_sweep_ms
             self.context.tasks.spawn(self._sweep_topics(now_ms))
 
     async def _sweep_topics(self, now_ms: int) -> None:
         """Delete the objects of topics that can no longer be restored. The image is taken after the listing, so it knows each listed topic."""
         context, root = self.context, self._root()
         try:
-            folders = await self.store.call(lambda bucket: bucket.folders(root))
+            folders = await self.store.read(lambda bucket: bucket.folders(root))
             image = context.image()
             known = {topic_id.hex() for topic_id in (*image.topics_by_id, *image.trash)}
-            if context.backups is not None and not known.issuperset(folders):
-                known |= {topic_id.hex() for topic_id in await context.backups.topics()}
+            if not known.issuperset(folders):
+                known |= {topic_id.hex() for topic_id in await context.pins.topics()}
             gone = [name for name in folders if name not in known and re.fullmatch("[0-9a-f]{32}", name)] if context.controls() else []
             self._gone_ms = {name: self._gone_ms.get(name, now_ms) for name in gone}
             for name, since_ms in self._gone_ms.items():
-                if now_ms >= since_ms + context.keep_ms:
+                if now_ms >= since_ms + context.pins.grace_ms:
                     await self._delete_topic(f"{root}/{name}")
                 else:
-                    self._topic_sweep_ms = min(self._topic_sweep_ms or 0, since_ms + context.keep_ms)
+                    self._topic_sweep_ms = min(self._topic_sweep_ms or 0, since_ms + context.pins.grace_ms)
             context.troubles.clear(FAILING)
         except BucketError as error:
             self._topic_sweep_ms = context.clock.now_ms() + RETRY_MS

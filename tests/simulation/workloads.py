@@ -19,6 +19,8 @@ from tests.simulation.consumers import Consuming
 from tests.simulation.coordinating import Coordinating
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
+from tests.simulation.remote.backup import Backup
+from tests.simulation.remote.tiering import Tiering
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
 from tests.simulation.whole.cluster import WholeCluster
@@ -45,6 +47,8 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "cluster": WholeCluster,
     "queues": QueueCluster,
     "mirrors": Mirroring,
+    "tiering": Tiering,
+    "backup": Backup,
 }
 
 

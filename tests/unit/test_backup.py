@@ -10,15 +10,13 @@ import msgspec
 import pytest
 from crc32c import crc32c
 
-from broker.backup import rounds, saving, verifying
+from broker.backup import rounds, verifying
 from broker.backup.archive import DATA, MANIFESTS, PROGRESS, Archive, BackupError, read_entries
 from broker.backup.cutting import cut_cluster
 from broker.backup.losses import Losses
-from broker.backup.rounds import KEPT_MS, RoundContext, Rounds
+from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Response, Source
-from broker.config import RemoteConfig
 from broker.coordinator.transactions.gate import CommitGate
-from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, topic_image
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.metadata.operations.draft import ControllerPolicy, Draft
@@ -26,8 +24,9 @@ from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.records import AclsChanged, CredentialChanged, PartitionSpec, PrefixClaimed, ProducerIdBlock, TopicCreated
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, encode_command
-from broker.remote.bucket import BucketError, MissingObject, Stored
-from broker.tiering.store import Store
+from broker.remote.bucket import BucketError
+from broker.remote.limits import DEFAULT_LIMITS, BackupLimits, RemoteLimits
+from broker.remote.pins import Pins
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
@@ -36,60 +35,19 @@ from chronik._kafka.security.acls import Acl
 from chronik._kafka.security.credentials import Credential
 from cli.restore import describe
 from raft.core.membership import encode, simple
+from tests.buckets import FixedOwner, MemoryBucket, store_of
 from tests.memory_filesystem import MemoryFileSystem
 from tests.restored import SMALL, restored
 from wal.entry import Entry, EntryKind
 from wal.logs.store import WalStore
 
 DAY_MS = 86_400_000
+KEPT_MS = DEFAULT_LIMITS.backup.kept_ms
 
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
     monkeypatch.setattr(rounds, "AGAIN_S", 0)
-
-
-class MemoryBucket:
-    """The request with the number `fails_at` takes effect, but its reply is lost."""
-
-    url = "memory://"
-
-    def __init__(self):
-        self.objects, self.requests, self.fails_at = {}, 0, 0
-
-    def reply(self, value=None):
-        self.requests += 1
-        if self.requests == self.fails_at:
-            raise BucketError("lost reply")
-        return value
-
-    def create(self, name, data):
-        return self.reply(self.objects.setdefault(name, data) == data)
-
-    put = create
-
-    def get(self, name, start=0, end=None):
-        if name not in self.objects:
-            raise MissingObject(name)
-        return self.reply(self.objects[name][start:end])
-
-    def list(self, folder):
-        return self.reply([Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(folder)])
-
-    def delete(self, names):
-        for name in names:
-            self.reply(self.objects.pop(name))
-
-
-class DirectStore(Store):
-    """Its cluster always owns the bucket."""
-
-    def __init__(self, bucket):
-        super().__init__(RemoteConfig(url=bucket.url), MemoryBudget(1 << 30))
-        self._bucket, self.check_owner = lambda _: bucket, lambda _: asyncio.sleep(0)
-
-    async def on_thread(self, work):
-        return work()
 
 
 class Leader:
@@ -111,7 +69,10 @@ class Leader:
 class World:
     """Replicas with different segment sizes. `model`: the values of each partition by offset."""
 
-    def __init__(self, partitions, nodes=1):
+    def __init__(self, partitions, nodes=1, limits=DEFAULT_LIMITS):
+        self.limits = limits
+        self.clock = SimpleNamespace(now_ms=lambda: self.now_ms, call_later=lambda *_: None)
+        self.pins = Pins(None, self.clock)
         topic = topic_image(TopicCreated("t", b"t" * 16, (PartitionSpec((1,)),) * partitions))
         self.image = MetadataImage(1, "ab" * 16, topics={"t": topic})
         self.bucket, self.now_ms, self.random = MemoryBucket(), 0, random.Random(0)
@@ -129,15 +90,15 @@ class World:
     def new_id(self):
         return self.random.randbytes(16)
 
-    def source(self, replicas, bucket):
-        clock = SimpleNamespace(now_ms=lambda: self.now_ms, call_later=lambda *_: None)
-        return Source(replicas, SimpleNamespace(gate=CommitGate(clock), commit_standings=dict), DirectStore(bucket), clock, self.new_id)
+    def source(self, replicas, bucket, owner=None):
+        transactions = SimpleNamespace(gate=CommitGate(self.clock), commit_standings=dict)
+        return Source(replicas, transactions, store_of(bucket, self.limits, owner), self.pins, self.clock, self.new_id)
 
     def elect(self, node):
         def call(broker, payload, _timeout_ms):
             return self.sources[broker].answer(0, payload)
 
-        return Rounds(RoundContext(DirectStore(self.bucket), lambda: self.image, lambda: [node], call, lambda: self.now_ms, self.new_id))
+        return Rounds(RoundContext(store_of(self.bucket, self.limits), lambda: self.image, lambda: [node], call, lambda: self.now_ms, self.new_id))
 
     def append(self, group, kind, payload):
         for replicas in self.replicas:
@@ -239,7 +200,7 @@ def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(world, during):
     leader = world.replicas[0][group]
     leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
     held, answer = [], world.sources[0].answer
-    world.sources[0].answer = lambda *call: held.append(world.sources[0].holds()) or answer(*call)
+    world.sources[0].answer = lambda *call: held.append(world.pins.logs_pinned) or answer(*call)
     world.produce(group, None)
     for _ in range(10):
         world.produce(group, bytes(3000))
@@ -258,7 +219,7 @@ def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(world, during):
     else:
         compact()
     world.save(after_ms=DAY_MS)
-    assert any(held) == during and not world.sources[0].holds()
+    assert any(held) == during and not world.pins.logs_pinned
     assert sorted(world.restored()[group]) == list(range(0 if during else 2, 12))
 
 
@@ -337,6 +298,16 @@ def test_a_partition_that_was_lost_in_a_forced_recovery_stays_in_the_backup():
         assert "t-1 is as in the last backup that had it" in describe(world.archive.newest(), set(), False, losses.lines)
 
 
+def test_a_node_that_fails_the_owner_check_uploads_nothing(world):
+    owner, before = FixedOwner(), dict(world.bucket.objects)
+    owner.refusal = "not ours"
+    world.produce(world.groups[0], b"second")
+    world.sources[0] = world.source(world.replicas[0], world.bucket, owner)
+    with pytest.raises(BackupError, match="not ours"):
+        world.save()
+    assert world.bucket.objects == before
+
+
 def test_no_backup_is_published_without_a_partition(world):
     world.produce(world.groups[0], b"second")
     world.sources[0] = world.source(world.replicas[0], MemoryBucket())
@@ -349,11 +320,9 @@ def test_no_backup_is_published_without_a_partition(world):
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_large_backup_ends_although_every_attempt_fails_and_gets_a_new_leader(monkeypatch, compacted):
-    for name in ("READ_BYTES", "SHARED_BYTES", "STEP_BYTES"):
-        monkeypatch.setattr(saving, name, 3000)
-    monkeypatch.setattr(rounds, "PROGRESS_MS", 0)
-    with closing(World(2)) as world:
+def test_a_large_backup_ends_although_every_attempt_fails_and_gets_a_new_leader(compacted):
+    limits = RemoteLimits(backup=BackupLimits(piece_bytes=3000, shared_bytes=3000, step_bytes=3000, progress_ms=0))
+    with closing(World(2, limits=limits)) as world:
         for group in world.groups * 30:
             world.produce(group, bytes(3000))
         world.write()

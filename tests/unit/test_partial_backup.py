@@ -12,20 +12,20 @@ import pytest
 from broker.backup import rounds
 from broker.backup.archive import DATA, MANIFESTS, BackupError, Damaged
 from broker.backup.losses import Losses
-from broker.backup.rounds import KEPT_MS, LEADERLESS_MS
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.builder import topic_image
 from broker.metadata.records import PartitionSpec, PrefixClaimed, TopicCreated
 from broker.remote.bucket import BucketError
+from broker.remote.limits import DEFAULT_LIMITS
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
 from cli.restore import _newest, describe
 from tests.restored import restored
-from tests.unit.test_backup import World, verified
+from tests.unit.test_backup import KEPT_MS, World, verified
 from wal.entry import EntryKind
 
 
@@ -176,7 +176,7 @@ def test_a_lost_object_of_a_partition_without_a_leader_is_replaced_when_it_retur
     leader = without_leader(world)
     world.bucket.delete([world.bucket.list(DATA)[0].name])
     assert verified(world)
-    world.save(after_ms=LEADERLESS_MS)
+    world.save(after_ms=DEFAULT_LIMITS.backup.leaderless_ms)
     assert world.rounds[0].unusable and report_of(world)[0].records[world.groups[1]] == world.model[world.groups[1]]
     world.replicas[0][world.groups[0]] = leader
     world.save()

@@ -7,16 +7,17 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import RemoteConfig
-from broker.memory import MemoryBudget
 from broker.partition.config import TopicConfig
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
 from broker.remote.bucket import BucketError, _s3_options
+from broker.remote.spans import check_bytes, unpack_index
 from broker.tiering import objects
+from broker.tiering.cache import SpanCache
 from broker.tiering.expiry import orphans, releasable
-from broker.tiering.store import Store
 from cli.debug import DumpOptions, dump
 from cli.exits import Exit, StartError
+from tests.buckets import MemoryBucket, requests_to
 from tests.simulation.whole.clients import Record, build_batch
 from tests.simulation.workload import decode_values
 from wal.entry import Entry, EntryKind, range_entry
@@ -34,14 +35,13 @@ def random_log(rng):
     return entries, records
 
 
-def pack(entries, start, end, aborted=None, attempt=0):
+def pack(entries, start, end, aborted=None, attempt=0, block_bytes=500):
     name = objects.object_name("t", start, end, 1, attempt.to_bytes(16))
-    return objects.pack_records(entries, start, end, aborted or AbortedIndex(), "", name, 1)
+    return objects.pack_records(entries, start, end, aborted or AbortedIndex(), "", name, 1, block_bytes)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_blocks_hold_each_record_once_with_its_aborted_transactions(seed, monkeypatch):
-    monkeypatch.setattr(objects, "BLOCK_BYTES", 500)
+def test_blocks_hold_each_record_once_with_its_aborted_transactions(seed):
     rng, aborted = random.Random(seed), AbortedIndex()
     entries, records = random_log(rng)
     for row in ((1, 20, 30, 10), (2, 10, 70, 71), (1, 90, 200, 201)):
@@ -49,8 +49,8 @@ def test_blocks_hold_each_record_once_with_its_aborted_transactions(seed, monkey
     start, end = sorted(rng.sample(range(101), 2))
     top, data = pack(entries, start, end, aborted)
     found, offset = [], start
-    for span in objects.unpack_index(objects.check_bytes(top, data[top.position :][: top.length])):
-        block = objects.unpack_block(span, objects.check_bytes(span, data[span.position :][: span.length]))
+    for span in unpack_index(check_bytes(top, data[top.position :][: top.length])):
+        block = objects.unpack_block(span, check_bytes(span, data[span.position :][: span.length]))
         assert span.first_offset == offset < span.end_offset
         assert block.aborted.overlapping(offset, span.end_offset) == aborted.overlapping(offset, span.end_offset)
         found += [one for one in decode_values(block.entry.chunks) if offset <= one[0] < span.end_offset]
@@ -71,10 +71,9 @@ async def test_only_replaced_objects_are_orphans():
     live = dict(pack(entries, start, start + 20) for start in (0, 20, 40))
     failed = [pack(entries, *offsets, attempt=1)[0].name for offsets in ((20, 30), (20, 40), (20, 50), (40, 60))]
     running = [pack(entries, 60, end)[0].name for end in (70, 80)]
-    store = Store(RemoteConfig(), MemoryBudget(1 << 30))
-    store._get = lambda span: live[span][span.position :][: span.length]
+    cache = SpanCache(requests_to(MemoryBucket({span.name: data for span, data in live.items()})))
     names = [*(span.name for span in live), *failed, *running, "t/notes"]
-    assert await orphans(store, names, TierState(3, 60, spans=tuple(live)), 25) == failed
+    assert await orphans(cache, names, TierState(3, 60, spans=tuple(live)), 25) == failed
 
 
 @pytest.mark.parametrize(
@@ -93,10 +92,9 @@ def test_bodies_are_signed_without_tls(endpoint, unsigned):
     assert ("unsigned_payload" in _s3_options(RemoteConfig(endpoint=endpoint))) == unsigned
 
 
-def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(objects, "BLOCK_BYTES", 2_000)
+def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys):
     entries, records = random_log(random.Random(1))
-    packed = [pack(entries, start, start + 50) for start in (0, 50)]
+    packed = [pack(entries, start, start + 50, block_bytes=2_000) for start in (0, 50)]
     packed.append(objects.pack_index([span for span, _ in packed], "", objects.object_name("t", 0, 100, 2, bytes(16))))
     (tmp_path / "t").mkdir()
     for span, data in packed:

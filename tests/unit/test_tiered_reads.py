@@ -15,20 +15,23 @@ from broker.partition.api import SLOW
 from broker.partition.reading import Cursors, _aborted, gather
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
-from broker.remote.bucket import MissingObject
+from broker.remote.access import BucketAccess
+from broker.remote.requests import Requests
 from broker.tiering import objects, reads
-from broker.tiering.store import Store
+from broker.tiering.cache import SpanCache
 from chronik._kafka.errors import ErrorCode
+from tests.buckets import MemoryBucket
 from tests.simulation.workload import decode_values
 from tests.unit.test_tiered_objects import pack, random_log
 from wal.troubles import Troubles
 
 
-class Tier(Store):
+class Tier(SpanCache):
     """Offsets 0 to 99, in five objects below one index."""
 
     def __init__(self, rng, memory_bytes=1 << 30):
-        super().__init__(RemoteConfig(), MemoryBudget(memory_bytes))
+        access = BucketAccess(lambda _: MemoryBucket(self.objects), self.on_thread)
+        super().__init__(Requests(RemoteConfig(), access, MemoryBudget(memory_bytes)))
         entries, self.records = random_log(rng)
         self.aborted = AbortedIndex()
         for row in ((1, 20, 30, 10), (2, 10, 70, 71), (1, 90, 200, 201)):
@@ -40,11 +43,6 @@ class Tier(Store):
         self.open.set()
         clock = SimpleNamespace(now_ms=lambda: 0, call_soon=asyncio.get_running_loop().call_soon)
         self.reads = reads.Reads(self, clock, Tasks(pytest.fail), self.troubles)
-
-    def _get(self, span):
-        if span.name not in self.objects:
-            raise MissingObject(span.name)
-        return self.objects[span.name][span.position :][: span.length]
 
     async def on_thread(self, work):
         await self.open.wait()
@@ -61,8 +59,7 @@ class Tier(Store):
 
 
 @pytest.fixture(autouse=True)
-def small_blocks(monkeypatch):
-    monkeypatch.setattr(objects, "BLOCK_BYTES", 500)
+def no_timeouts(monkeypatch):
     monkeypatch.setattr(reads, "PATIENCE_MS", 60_000)
     monkeypatch.setattr(reads, "RETRY_MS", 0)
 
@@ -78,7 +75,7 @@ async def test_random_reads_match_the_log_and_stay_in_the_budget(seed):
         assert reached > offset
         assert list(decode_values(chunks)) == [one for one in tier.records if offset <= one[0] < reached]
         assert _aborted(blocks, offset, reached) == tier.aborted.overlapping(offset, reached)
-        assert tier.memory.account("remote blocks").used_bytes <= tier.cache_bytes
+        assert tier.requests.memory.account("remote blocks").used_bytes <= tier.cache_bytes
     await tier.settle()
 
 
@@ -86,13 +83,13 @@ async def test_readers_share_requests_and_only_the_second_read_goes_ahead():
     tier = Tier(random.Random(1))
     await asyncio.gather(tier.read(7, 1), tier.read(7, 1), tier.read(7))
     await tier.settle()
-    assert tier.requests == 3
+    assert tier.requests.count == 3
     for _ in range(3):
         await tier.read(7)
         await tier.settle()
-    before, answer = tier.requests, tier.read(7, 1 << 20)
+    before, answer = tier.requests.count, tier.read(7, 1 << 20)
     assert answer.done() and answer.result()[-1].entry.base_offset + answer.result()[-1].entry.record_count == 100
-    assert tier.requests == before
+    assert tier.requests.count == before
 
 
 async def test_a_hanging_bucket_delays_one_read_and_is_no_error(monkeypatch):

@@ -28,7 +28,6 @@ CHANGE_TIMEOUT_MS = 30_000
 CHECK_EVERY_MS = 2_000
 SPACE_SHOWN_MS = 10_000
 """After this time, health checks show the space that a deleted topic has freed."""
-DISK_SHORT = frozenset({"disk_full", "disk_nearly_full"})
 _LIST = "kraft-ctl topic list --deleted shows those that can be restored"
 _CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ("not_found", f"{_LIST}; a topic is kept only if {KEEP_DELETED} was set when it was deleted"),
@@ -95,12 +94,9 @@ class DeletedTopics:
         if ended:
             self._emptying.maybe_start(partial(self._empty, ended))
 
-    def short_of_disk(self) -> set[int]:
-        return {problem.node_id for problem in self._health.problems() if problem.code in DISK_SHORT and problem.node_id is not None}
-
     def _on_short_disk(self, trash: Mapping[bytes, TrashedTopic]) -> TopicImage | None:
         """The oldest deleted topic with data on a disk that is nearly full."""
-        short = self.short_of_disk()
+        short = self._health.short_of_disk()
         found = (one.topic for one in trash.values() if any(not short.isdisjoint(partition.replicas) for partition in one.topic.partitions))
         return next(found, None) if short else None
 

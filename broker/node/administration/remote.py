@@ -79,7 +79,7 @@ class RemoteRequests:
         if not url or member is None:
             raise Refused("no_bucket", "this node has no remote.url", "set it on all nodes, and restart them")
         try:
-            await member.prefix.take_over()
+            await member.remote.prefix.ownership.take_over()
         except BucketError as error:
             raise Refused("no_bucket", str(error), "run chronik-server config check; only a prefix of a copy of this cluster can be taken") from error
         return {"url": url}

@@ -41,6 +41,7 @@ from raft.core.replica_id import node_of
 LAGGING_MS = 10_000
 CLOCK_SKEW_MS = 1_000
 STALL_MS = 1_000
+DISK_SHORT = frozenset({"disk_full", "disk_nearly_full"})
 QUARANTINED_SHOWN_MAX = 10
 
 _STAGES = {
@@ -158,6 +159,10 @@ class Health:
         """All problems; those that keep this node from serving come first."""
         found = self.own_problems() + self._cluster_problems()
         return sorted(found, key=lambda problem: problem.severity != UNHEALTHY)
+
+    def short_of_disk(self) -> set[int]:
+        """The brokers whose disks are full or nearly full."""
+        return {problem.node_id for problem in self.problems() if problem.code in DISK_SHORT and problem.node_id is not None}
 
     def own_problems(self) -> list[Problem]:
         """Problems of this node itself. The other nodes show them, too."""

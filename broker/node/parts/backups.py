@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 import msgspec
 
 from broker.backup.archive import BackupError
-from broker.backup.needs import Needs
 from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Source
 from broker.coordinator.transactions.service import TransactionService
@@ -18,7 +17,8 @@ from broker.metrics import Family, counter, gauge
 from broker.node.parts.base import NodeBase
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
-from broker.tiering.store import Store
+from broker.remote.pins import Pins
+from broker.remote.store import Store
 from wal.entry import GroupId
 from wal.troubles import UNTIL_CLEARED, Trouble
 
@@ -40,13 +40,13 @@ class Backups:
         partitions: Mapping[GroupId, Partition],
         transactions: TransactionService,
         store: Store,
+        pins: Pins,
         controls: Callable[[], bool],
         alive: Callable[[], Collection[int]],
     ) -> None:
         self._base, self._controls = base, controls
         self._interval_ms = base.config.remote.backup_interval_ms
-        self._source = Source(partitions, transactions, store, base.clock, base.random_id)
-        self.needs = Needs(store, base.clock, self._source.holds)
+        self._source = Source(partitions, transactions, store, pins, base.clock, base.random_id)
         self._context = RoundContext(store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id)
         self._rounds: Rounds | None = None
         self._busy = False

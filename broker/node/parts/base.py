@@ -68,6 +68,7 @@ class NodeBase:
         start = environment.start_helper
         self.start_helper = partial(start, f"{self.directory}/{WORK_DIRECTORY}") if start is not None else None
         self.random = environment.random
+        self.buckets = environment.buckets
         self.stats = NetworkStats(self.troubles)
         self.schemas = SchemaChecks(self.clock.now_ms, self.troubles)
         self.sampler = Sampler()

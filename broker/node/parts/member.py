@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
@@ -23,7 +23,7 @@ from broker.node.parts.backups import Backups
 from broker.node.parts.base import NodeBase
 from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
-from broker.node.parts.prefix import Prefix
+from broker.node.parts.remote import Remote
 from broker.node.parts.tracing import Tracing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
@@ -62,7 +62,6 @@ from broker.shares.service import ShareService
 from broker.tiering.inspection import METHOD_INSPECT, inspect
 from broker.tiering.reads import Reads
 from broker.tiering.service import TierContext, Tiering, TierSettings
-from broker.tiering.store import Store
 from chronik._kafka.records.expansion import ExpansionLimit
 from raft.core.core import CoreLimits, Role
 from raft.driver import Driver, DriverSettings, World
@@ -77,8 +76,8 @@ from wal.snapshot import SnapshotStore
 class Member:
     """Created when `__meta` is on disk. The constructor opens all recovered groups; `serve` starts the periodic work."""
 
-    def __init__(self, base: NodeBase, identity: Identity, usual_time_ms: Callable[[], int]) -> None:
-        """`usual_time_ms`: see `Health`."""
+    def __init__(self, base: NodeBase, identity: Identity, usual_time_ms: Callable[[], int], short_of_disk: Callable[[], Collection[int]]) -> None:
+        """`usual_time_ms`, `short_of_disk`: see `Health`."""
         self._base = base
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
@@ -89,45 +88,16 @@ class Member:
         base.failure.stop_first(self.driver.stop)
         base.machine.policy = _policy(base, self.driver, usual_time_ms)
 
-        surroundings = NodeContext(base.node_id, clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles)
-        self.transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
-        internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(config.seeds))
-        self.coordination = Coordination(internal_topics, base.image, base.settings, clock, base.wall_time_ms, troubles=base.troubles)
-        self.coordination.add(TRANSACTIONS_TOPIC, self.transactions.observe)
-        self.coordination.groups.fit_to_budget(base.memory, "group requests")
-        self.transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
+        self.remote = Remote(base)
+        self.transactions, self.coordination = self._coordinators(base)
         self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
-        large_batches = LargeBatches(base.controller, base.image, base.tasks)
-        objects, tier_settings = Store(config.remote, base.memory), TierSettings(config.remote.url)
-        context = PartitionContext(
-            clock=clock,
-            wall_time_ms=base.wall_time_ms,
-            disk_full=lambda: store.disk_full,
-            pending_bytes_changed=memory.pending_bytes_changed,
-            node_id=base.node_id,
-            read_cache=_read_cache(base, memory),
-            observe=self.coordination.observe,
-            verify=self.transactions.service.verifier.verify,
-            run_on_thread=base.disk.submit_records,
-            schemas=base.schemas,
-            expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
-            overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
-            large_batch_error=lambda size_bytes: large_batches.ask() or space_error(store, base.troubles, size_bytes),
-            check_retention=self.retention.check_soon,
-            journal_full=lambda: store.disk_full and store.memory_is_short(),
-            remote=Reads(objects, clock, base.tasks, base.troubles),
-        )
+        self._large_batches = LargeBatches(base.controller, base.image, base.tasks)
+        self._tier_settings = TierSettings(config.remote.url)
+        context = self._partition_context(base)
         snapshots = SnapshotStore(base.files, str(config.storage.snapshot_dir), config.storage.snapshot_compression, config.storage.snapshots_kept)
         files = SnapshotFiles(base.files, snapshots)
         self.starts = LogStarts(self.driver, files, base.links.send_snapshot)
-
-        def topic_config(configs: Mapping[str, str]) -> TopicConfig:
-            parsed = TopicConfig.parse(configs, base.settings, config.storage.segment_size_bytes)
-            if parsed.max_message_bytes > ORDINARY_MESSAGE_BYTES:
-                large_batches.ask()  # now, so that the first batch needs no retry
-            return tier_settings.fit(parsed)
-
-        self.replicas = Replicas(self.driver, store, base.leaders, context, topic_config, identity.generation, self.starts)
+        self.replicas = Replicas(self.driver, store, base.leaders, context, self._topic_config, identity.generation, self.starts)
 
         limits = SnapshotLimits(config.raft.snapshot_log_size_threshold, config.raft.log_compaction_threshold)
         self.meta = MetaGroup(self.driver, base.machine, base.leaders, files, base.disk, base.links.send_snapshot, limits)
@@ -160,21 +130,56 @@ class Member:
         self.retention.queues = self.shares.keeper
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
-        self.prefix = Prefix(base, objects)
-        objects.check_owner = self.prefix.check
-        self.backups = self._backups(base, objects) if config.remote.backup_interval_ms else None
-        self.tiering = Tiering(self._tier_context(base), objects)
+        self.backups = self._backups(base) if config.remote.backup_interval_ms else None
+        self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
         self._housekeeping = self._periodic_work()
         self._serve_calls(base.links)
+
+    def _coordinators(self, base: NodeBase) -> tuple[TransactionCalls, Coordination]:
+        surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles)
+        transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
+        internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(base.config.seeds))
+        coordination = Coordination(internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles)
+        coordination.add(TRANSACTIONS_TOPIC, transactions.observe)
+        coordination.groups.fit_to_budget(base.memory, "group requests")
+        transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
+        return transactions, coordination
+
+    def _partition_context(self, base: NodeBase) -> PartitionContext:
+        store, memory = base.store, self.memory
+        return PartitionContext(
+            clock=base.clock,
+            wall_time_ms=base.wall_time_ms,
+            disk_full=lambda: store.disk_full,
+            pending_bytes_changed=memory.pending_bytes_changed,
+            node_id=base.node_id,
+            read_cache=_read_cache(base, memory),
+            observe=self.coordination.observe,
+            verify=self.transactions.service.verifier.verify,
+            run_on_thread=base.disk.submit_records,
+            schemas=base.schemas,
+            expansion=ExpansionLimit(base.memory.limit_bytes, lambda: base.memory.short),
+            overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
+            large_batch_error=lambda size_bytes: self._large_batches.ask() or space_error(store, base.troubles, size_bytes),
+            check_retention=self.retention.check_soon,
+            journal_full=lambda: store.disk_full and store.memory_is_short(),
+            remote=Reads(self.remote.cache, base.clock, base.tasks, base.troubles),
+        )
+
+    def _topic_config(self, configs: Mapping[str, str]) -> TopicConfig:
+        parsed = TopicConfig.parse(configs, self._base.settings, self._base.config.storage.segment_size_bytes)
+        if parsed.max_message_bytes > ORDINARY_MESSAGE_BYTES:
+            self._large_batches.ask()  # now, so that the first batch needs no retry
+        return self._tier_settings.fit(parsed)
 
     def _periodic_work(self) -> Housekeeping:
         """The essential jobs change replicas or the members of partitions."""
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.prefix.run]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.remote.prefix.run]
         optional += [self.backups.run] if self.backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
@@ -215,7 +220,7 @@ class Member:
             new_id=base.random_id,
         )
 
-    def _tier_context(self, base: NodeBase) -> TierContext:
+    def _tier_context(self, base: NodeBase, short_of_disk: Callable[[], Collection[int]]) -> TierContext:
         return TierContext(
             node_id=base.node_id,
             clock=base.clock,
@@ -230,15 +235,16 @@ class Member:
             controls=self._controls,
             new_id=base.random_id,
             check_interval_ms=int_setting(base.settings, "log.retention.check.interval.ms"),
-            keep_ms=base.config.remote.kept_for_backups_ms,
-            backups=self.backups.needs if self.backups is not None else None,
+            short_of_disk=short_of_disk,
+            pins=self.remote.pins,
         )
 
     def _controls(self) -> bool:
         return self.meta_group.serving and self.meta_group.lease_valid()
 
-    def _backups(self, base: NodeBase, store: Store) -> Backups:
-        return Backups(base, self.replicas.by_id, self.transactions.service, store, self._controls, lambda: alive_nodes(self.driver))
+    def _backups(self, base: NodeBase) -> Backups:
+        store, pins = self.remote.backup_store, self.remote.pins
+        return Backups(base, self.replicas.by_id, self.transactions.service, store, pins, self._controls, lambda: alive_nodes(self.driver))
 
     async def inspect_remote(self, _sender: int, payload: bytes) -> bytes:
         return await inspect(self.tiering, self.backups.status() if self.backups is not None else None, payload)
@@ -343,7 +349,7 @@ class Member:
 
     def _compact(self, now_ms: int) -> None:
         self._ranges.run(now_ms, self.replicas.by_id.values(), self.cleaning.passes)
-        if self.backups is None or not self.backups.needs.holds():
+        if not self.remote.pins.logs_pinned:
             self.cleaning.run(now_ms, self.replicas.by_id)
 
     def _agree(self, now_ms: int) -> None:

@@ -13,6 +13,7 @@ from broker.config import ListenerConfig, NodeConfig, RaftConfig, Seed, StorageC
 from broker.io.environment import Environment
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
+from broker.remote.access import BucketAccess
 from chronik._base.errors import DataDirectoryError
 from raft.group import RaftGroup
 from tests.memory_filesystem import Keep
@@ -101,6 +102,7 @@ class Process:
         self.settings = TINY
         self.budget_bytes = 256 << 20
         self.configure: Callable[[NodeConfig], NodeConfig] = lambda config: config
+        self.buckets = BucketAccess()  # unused without a remote.url
         self.files = SimFileSystem(Random(self.random.getrandbits(32)))
         self.node: Node | None = None
         self.clock = ProcessClock(cluster.scheduler, 0, self._ran, cluster.servers)
@@ -177,6 +179,7 @@ class Process:
             open_disk,
             lambda config, incarnation, random, fatal: SimTransport(cluster, self, incarnation, fatal),
             self.settings,
+            buckets=self.buckets,
         )
         self.node = Node(self.configure(config_of(self.id, cluster.seeds, cluster.seed % 2 == 1, self.budget_bytes)), environment)
         failure = self.node.base.failure.error

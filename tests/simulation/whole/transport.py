@@ -15,6 +15,7 @@ from raft.transport.calls import CallServer
 from raft.transport.options import RemoteError, UnreachableError
 from raft.transport.registry import Registry
 from raft.wire import NodeIdentity
+from tests.simulation.scheduler import SECOND_US
 from tests.simulation.snapshots import carry_snapshot
 from tests.simulation.world import Port, SimNetwork
 from wal.entry import GroupId
@@ -30,6 +31,9 @@ REQUEST_TIMEOUT_MS = 10_000
 
 class NodeNetwork(SimNetwork):
     """Sessions between nodes that get each other's addresses from the metadata."""
+
+    call_delay_us: Callable[[str, bytes], int] | None = None
+    """A fault: returns how long a call with this method and payload waits before it is sent."""
 
     def _send(self, session: Any, side: int, data: bytes) -> None:
         """Like gRPC, a slow event loop needs two turns for each message of a session."""
@@ -116,6 +120,9 @@ class SimTransport(Port):
 
     async def call(self, node: int | str, method: str, payload: bytes, timeout_ms: int | None = None) -> bytes:
         """Make a call. It is executed at most once; if the response is lost, the result is unknown."""
+        delay_of = self.cluster.network.call_delay_us
+        if delay_of is not None and (delay_us := delay_of(method, payload)):
+            await asyncio.sleep(delay_us / SECOND_US)
         identity = self.registry.identity
         if node == identity.node:
             return await self.server.execute(method, identity.node, identity.cluster_id, payload)

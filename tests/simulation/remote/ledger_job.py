@@ -9,9 +9,10 @@ from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorR
 from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from chronik._kafka.protocol._generated.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic
-from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_batches
 from chronik._kafka.records.builder import build_batch
-from chronik._kafka.records.reader import Record
+from chronik._kafka.records.control import read_marker
+from chronik._kafka.records.reader import Record, read_batch
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.wire import Wire
 from tests.simulation.scheduler import SECOND_US
@@ -21,11 +22,18 @@ LEDGER, GROUP, PARTITIONS = "ledger", "job", 3
 
 
 class LedgerJob:
-    """`committed`: the wall time of each confirmed commit. `asked`: the transactions whose commit was requested. After any error it starts again."""
+    """`committed`: the wall time of each confirmed commit. `asked`: the transactions whose commit was requested. After any error it starts again.
 
-    def __init__(self, cluster, number):
+    Most transactions rest for `rest_us` before their end. `aborted`: how many it has aborted on purpose.
+    """
+
+    def __init__(self, cluster, number, rest_us=2 * SECOND_US, commit_rate=0.8):
         self.cluster, self.number, self.name = cluster, number, f"job-{number}"
         self.committed, self.asked, self.count, self.stopped = {}, set(), 0, False
+        self.rest_us = rest_us
+        self.commit_rate = commit_rate
+        self.aborted = 0
+        self.finishing = self.finished = False
         self._wires, self._resting = {}, None
         self._prepare()
 
@@ -46,6 +54,9 @@ class LedgerJob:
         scheduler, topic_id = self.cluster.scheduler, self._topics[LEDGER].topic_id
         own = yield TRANSACTIONS_TOPIC, 0, InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=60_000)
         while not own.error_code:
+            if self.finishing:
+                self.stopped = self.finished = True
+                return
             self.count += 1
             producer = {"transactional_id": self.name, "producer_id": own.producer_id, "producer_epoch": own.producer_epoch}
             record = Record(0, WALL_MS + scheduler.now_us // 1000, None, b"%d:%d" % (self.number, self.count))
@@ -60,11 +71,16 @@ class LedgerJob:
             answer = yield GROUPS_TOPIC, 0, TxnOffsetCommitRequest(**producer, group_id=GROUP, topics=offsets)
             if answer.topics[0].partitions[0].error_code:
                 return
-            if commit := self.cluster.random.random() < 0.8:
+            if commit := self.cluster.random.random() < self.commit_rate:
                 self.asked.add(self.count)
             own = yield TRANSACTIONS_TOPIC, 0, EndTxnRequest(**producer, committed=commit)
             if commit and not own.error_code:
                 self.committed[self.count] = WALL_MS + scheduler.now_us // 1000
+            self.aborted += not commit and not own.error_code
+
+    def finish(self):
+        """Stop when no transaction is open."""
+        self.finishing = True
 
     def _send(self, requests, answer):
         cluster, scheduler, waiting = self.cluster, self.cluster.scheduler, True
@@ -87,7 +103,7 @@ class LedgerJob:
                     self._wires.pop(process.id).close()
                 if step[0] == GROUPS_TOPIC and cluster.random.random() < 0.7:
                     self._resting = partial(go_on, response)
-                    scheduler.at(2 * SECOND_US, self.wake)
+                    scheduler.at(self.rest_us, self.wake)
                 else:
                     scheduler.at(cluster.random.randrange(100, 2_000), partial(go_on, response))
 
@@ -97,19 +113,41 @@ class LedgerJob:
         scheduler.at(3 * SECOND_US, lambda: ended(None))
 
     def wake(self):
-        """Most transactions rest before their end, so that it can be aimed at a backup."""
+        """End the rest, so that the end of the transaction meets a backup."""
         go_on, self._resting = self._resting, None
         if go_on is not None:
             self.cluster.scheduler.at(self.cluster.random.randrange(1, 15_000), go_on)
 
-    def check(self, partitions, offset, manifest):
-        """`partitions`: the committed values of each one in a restored cluster. `offset`: the group's."""
+    def check_records(self, partitions, until_ms, place):
+        """`partitions`: the committed values of each one in `place`, which is complete until `until_ms`. Returns the last transaction there."""
         start = b"%d:" % self.number
         first, *others = ([int(value.removeprefix(start)) for value in values if value.startswith(start)] for values in partitions)
-        if any(one != first for one in others) or offset != max(first, default=None) or not self.asked.issuperset(first):
-            raise Broken(f"Torn: {self.name} has {[one[-3:] for one in (first, *others)]} and offset {offset} in backup {manifest.number}")
-        if lost := {count for count, time_ms in self.committed.items() if time_ms < manifest.time_ms} - set(first):
-            raise Broken(f"LostRecord: transactions {lost} of {self.name} are not in backup {manifest.number}")
+        if any(one != first for one in others):
+            raise Broken(f"Torn: {self.name} has {[one[-3:] for one in (first, *others)]} in {place}")
+        if aborted := set(first) - self.asked:
+            raise Broken(f"AbortedRecord: transactions {aborted} of {self.name} are in {place}")
+        if lost := {count for count, time_ms in self.committed.items() if time_ms < until_ms} - set(first):
+            raise Broken(f"LostRecord: transactions {lost} of {self.name} are not in {place}")
+        return max(first, default=None)
+
+
+def committed_values(answer):
+    """The values that a consumer with read_committed takes from the answer to a fetch, and the offset of its next fetch."""
+    data = b"".join(answer.chunks)
+    aborts = list(answer.aborted_transactions)
+    aborting, values, position = set(), [], 0
+    for offset, _, attributes, _, _, producer_id, _, _ in stored_batches((data,)):
+        end = position + 12 + int.from_bytes(data[position + 8 : position + 12])
+        batch = data[position:end]
+        position = end
+        while aborts and aborts[0][1] <= offset:
+            aborting.add(aborts.pop(0)[0])
+        if attributes & CONTROL_BIT:
+            if not read_marker(batch).commit:
+                aborting.discard(producer_id)
+        elif producer_id not in aborting:
+            values += [record.value for record in read_batch(batch)]
+    return values, offset + 1  # each batch has one record
 
 
 def _resume(requests, answer):

@@ -1,0 +1,142 @@
+"""Keeps the prefix for this cluster, also against copies of its own disks (docs/adr/0093). Loop thread only.
+
+Each owner record has a new token, which is committed to `__meta` first. A node writes a record when it starts, before it uses the bucket, and after
+it has stopped doing so. A copy that was taken before any of these does not know the newest token, and so changes nothing in the bucket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Protocol
+
+from broker.remote.bucket import BucketError
+from broker.remote.owner import Owner, read_owner, write_owner
+from broker.remote.requests import Requests
+from raft.api import Clock
+from wal.troubles import UNTIL_CLEARED, Trouble, Troubles
+
+NOT_OWNER = Trouble(
+    "remote_not_owner",
+    "give remote.url another prefix; or, if the other cluster is gone for good, run kraft-ctl remote take-over (docs/operations/backup.md)",
+    after_ms=5_000,
+    expires_ms=UNTIL_CLEARED,
+)
+RETRY_MS = 3_000
+
+
+class NotOwner(BucketError):
+    """Another cluster may need the objects."""
+
+
+class Claims(Protocol):
+    """The tokens that this cluster has committed to `__meta`."""
+
+    def knows(self, owner: Owner) -> bool:
+        """Whether this node's metadata, which may lag, has the token of `owner`."""
+
+    async def successor(self, newest: Owner | None, force: bool) -> Owner:
+        """Commit a new token, and return the record that is to follow `newest`. Raises NotOwner with the reason, or another BucketError."""
+
+
+def needs_record(newest_token: str, *, known: bool, lease_over: bool, seen_token: str) -> bool:
+    """Whether a node must write an owner record before it changes the bucket. If the record is refused, the node changes nothing.
+
+    `known`: its metadata has `newest_token`. `seen_token`: the newest one at its last successful check, or "".
+    """
+    if not known:
+        return True  # the leader of `__meta` decides whether a copy wrote it, or this node lags
+    if not lease_over:
+        return False
+    # One record for each lease is enough, whichever node of the cluster writes it.
+    checked_before = bool(seen_token)
+    another_node_has_renewed = checked_before and newest_token != seen_token
+    return not another_node_has_renewed
+
+
+class Ownership:
+    """One per node; implements `OwnerCheck`. `refusal`: why this cluster may not write, or "".
+
+    `_owed`: this node has started or has used the bucket since its last record. It writes another at `_quiet_ms`.
+    """
+
+    def __init__(self, requests: Requests, claims: Claims, clock: Clock, troubles: Troubles) -> None:
+        self._requests = requests
+        self._claims = claims
+        self._clock = clock
+        self._troubles = troubles
+        self._lease_ms = requests.limits.lease_ms
+        self._lock = asyncio.Lock()
+        self._seen_token = ""
+        self._lease_end_ms = 0
+        self._owed = True
+        self._quiet_ms = 0
+        self.retry_ms = 0
+        self.refusal = ""
+
+    async def check(self, *, fresh: bool) -> None:
+        """Raises BucketError unless this cluster owns the prefix. Makes no request during a lease, unless `fresh`."""
+        if fresh or self._clock.now_ms() >= self._lease_end_ms:
+            async with self._lock:
+                await self._confirm(fresh)
+        self._owed = True
+        self._quiet_ms = self._clock.now_ms() + self._lease_ms
+
+    async def _confirm(self, fresh: bool) -> None:
+        now_ms = self._clock.now_ms()
+        if self.refusal and now_ms < self.retry_ms:
+            raise NotOwner(self.refusal)
+        lease_over = now_ms >= self._lease_end_ms
+        if not fresh and not lease_over:
+            return  # another check has begun a lease while this one waited for the lock
+        newest = await self._requests.call(read_owner)
+        if newest is None or needs_record(newest.token, known=self._claims.knows(newest), lease_over=lease_over, seen_token=self._seen_token):
+            newest = await self._renew(newest)
+        self._accept(newest, now_ms + self._lease_ms if lease_over else self._lease_end_ms)
+
+    def owes_record(self, now_ms: int) -> bool:
+        return self._owed and now_ms >= self._quiet_ms
+
+    async def settle(self) -> None:
+        """Write a record although nothing waits for one. A failure is not reported: those who need the bucket do that."""
+        async with self._lock:
+            now_ms = self._clock.now_ms()
+            self.retry_ms = now_ms + RETRY_MS
+            with suppress(BucketError):
+                await self._begin_lease(now_ms, force=False)
+                self._owed = now_ms < self._quiet_ms
+
+    async def take_over(self) -> None:
+        """Become the owner although a copy of this cluster is. Raises BucketError."""
+        async with self._lock:
+            await self._begin_lease(self._clock.now_ms(), force=True)
+
+    async def _begin_lease(self, now_ms: int, force: bool) -> None:
+        newest = await self._requests.call(read_owner)
+        self._accept(await self._renew(newest, force), now_ms + self._lease_ms)
+
+    async def _renew(self, newest: Owner | None, force: bool = False) -> Owner:
+        """Return a record of this cluster that is newer than `newest`."""
+        while True:
+            try:
+                own = await self._claims.successor(newest, force)
+            except NotOwner as reason:
+                self._refuse(str(reason))
+                raise NotOwner(self.refusal) from reason
+            newest = await self._requests.call(partial(write_owner, owner=own))
+            if self._claims.knows(newest):
+                return newest
+
+    def _accept(self, newest: Owner, lease_end_ms: int) -> None:
+        self._seen_token = newest.token
+        self._lease_end_ms = lease_end_ms
+        self.refusal = ""
+        self._troubles.clear(NOT_OWNER)
+
+    def _refuse(self, reason: str) -> None:
+        self._seen_token = ""
+        self._lease_end_ms = 0
+        self.retry_ms = self._clock.now_ms() + RETRY_MS
+        self.refusal = f"nothing is written to {self._requests.url}: {reason}"
+        self._troubles.report(NOT_OWNER, self.refusal)

@@ -1,0 +1,65 @@
+"""Pins protect what a backup needs. The backup sets them; tiering and compaction ask before they remove anything. Loop thread only.
+
+The logs of this node are pinned in memory, while a backup catches up. Tiered objects are pinned in the bucket, by the manifests that point to them.
+Those pins therefore hold on every node, across restarts, and however old the backup is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from broker.remote.bucket import Readable
+from broker.remote.store import Store
+from raft.api import Clock
+
+ReadPins = Callable[[Readable], Mapping[bytes, int]]
+"""Returns the first pinned offset of each partition, by its group id. Blocks, and raises BucketError."""
+
+
+class Pins:
+    """One per node. `read` is None in a cluster without backups. `grace_ms`: how long deleted records keep their objects even without a pin."""
+
+    def __init__(self, store: Store, clock: Clock, read: ReadPins | None = None, grace_ms: int = 0) -> None:
+        self._store = store
+        self._clock = clock
+        self._read = read
+        self.grace_ms = grace_ms
+        self._logs_until_ms = 0
+        self._lock = asyncio.Lock()
+        self._offsets: Mapping[bytes, int] = {}
+        self._fresh_until_ms = 0
+
+    def pin_logs(self, duration_ms: int) -> None:
+        """Replace the pin on the logs of this node. It ends by itself, because the backup's leader may be lost."""
+        self._logs_until_ms = self._clock.now_ms() + duration_ms
+
+    def unpin_logs(self) -> None:
+        self._logs_until_ms = 0
+
+    @property
+    def logs_pinned(self) -> bool:
+        """Whether compaction and the release of tiered records must wait."""
+        return self._clock.now_ms() < self._logs_until_ms
+
+    async def deletable_below(self, group: bytes, offset: int) -> int:
+        """The highest offset up to `offset` below which no object of the partition is pinned. Raises BucketError."""
+        if self._read is None:
+            return offset
+        pinned = await self._load(self._read)
+        return min(offset, pinned.get(group, 0))  # a partition that is in no backup yet may be in one that is being uploaded
+
+    async def topics(self) -> set[bytes]:
+        """The ids of the topics that have pinned objects. Raises BucketError."""
+        if self._read is None:
+            return set()
+        return {group[:16] for group in await self._load(self._read)}
+
+    async def _load(self, read: ReadPins) -> Mapping[bytes, int]:
+        """Outdated offsets are safe, because later backups only raise them."""
+        async with self._lock:
+            now_ms = self._clock.now_ms()
+            if now_ms >= self._fresh_until_ms:
+                self._offsets = await self._store.read(read)
+                self._fresh_until_ms = now_ms + self._store.limits.pins_fresh_ms
+        return self._offsets

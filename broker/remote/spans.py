@@ -1,0 +1,41 @@
+"""Checked pointers into tiered objects (docs/formats/remote.md). Partitions replicate them, tiering writes them, and a restore follows them. Pure."""
+
+from __future__ import annotations
+
+import msgspec
+from crc32c import crc32c
+
+from broker.remote.bucket import BucketError
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A range of bytes in an object, which stands for the records from `first_offset` to before `end_offset`.
+
+    At level 0 the bytes are a block of records, and above it a list of spans. `size_bytes` counts the batches of all blocks below.
+    Retention counts from `newest_ms`, which is the time of the upload for records without timestamps.
+    """
+
+    level: int
+    first_offset: int
+    end_offset: int
+    size_bytes: int
+    max_timestamp: int
+    newest_ms: int
+    url: str
+    name: str
+    position: int
+    length: int
+    crc: int
+
+
+_spans = msgspec.msgpack.Decoder(tuple[Span, ...])
+
+
+def check_bytes(span: Span, data: bytes) -> bytes:
+    if len(data) != span.length or crc32c(data) != span.crc:
+        raise BucketError(f"{span.url}/{span.name} is damaged: wrong checksum for offsets {span.first_offset} to {span.end_offset - 1}")
+    return data
+
+
+def unpack_index(data: bytes) -> tuple[Span, ...]:
+    return _spans.decode(data)

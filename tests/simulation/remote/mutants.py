@@ -1,0 +1,105 @@
+"""Mutants of tiering and backup. Each runs in the scene that can notice it."""
+
+import asyncio
+
+from broker.backup import archive, cutting, rounds, saving
+from broker.coordinator.transactions.gate import CommitGate
+from broker.node.parts import prefix
+from broker.partition.transactions import AbortedIndex
+from broker.remote.ownership import Ownership
+from broker.remote.pins import Pins
+from broker.remote.store import Store
+from broker.tiering import leader, objects, service
+from broker.tiering.leader import TierLeader
+from tests.simulation.mutation import Mutant
+
+
+def _mutant(scene, *patches, finding="", seed=0):
+    return Mutant(lambda: list(patches), finding, seed, {"scene": scene})
+
+
+async def _sweep_up_to_the_disks(self, _offset, sweep=TierLeader.sweep):
+    return await sweep(self, self.partition.local_start_offset)
+
+
+async def _expire_all_uploaded(self, _now_ms):
+    return self.partition.tier.end_offset
+
+
+async def _put_without_checking(self, name, data, retries=0, put=Store.put):
+    await asyncio.gather(put(self, name, data), return_exceptions=True)
+
+
+async def _all_old_objects(_cache, names, tier, *_):
+    return [name for name in names if objects.parse_name(name)[2] < tier.end_offset]
+
+
+async def _release_without_epochs(self, offset):
+    await self._commit(local_start_offset=offset)
+
+
+def _pack_without_aborts(entries, start, end, _aborted, *rest, pack=objects.pack_records):
+    return pack(entries, start, end, AbortedIndex(), *rest)
+
+
+TIERING_MUTANTS = {
+    "tiering: objects above the log start are deleted": _mutant("short", (TierLeader, "sweep", _sweep_up_to_the_disks)),
+    "tiering: local retention is taken for retention": _mutant("short", (TierLeader, "expired_offset", _expire_all_uploaded)),
+    "tiering: expired objects are left behind": _mutant("short", (leader, "parse_name", lambda _: None)),
+    "tiering: a failed upload is committed": _mutant("short", (Store, "put", _put_without_checking)),
+    "tiering: records are released before their upload": _mutant("short", (service, "releasable", lambda partition, *_: partition.high_watermark)),
+    "tiering: live objects are taken for orphans": _mutant("short", (leader, "orphans", _all_old_objects)),
+    "tiering: leader epochs are forgotten": _mutant("short", (TierLeader, "release", _release_without_epochs)),
+    "tiering: aborted transactions are forgotten": _mutant("transactions", (leader, "pack_records", _pack_without_aborts)),
+}
+
+
+async def _nothing(*_):
+    pass
+
+
+def _cut_without_commits(image, ends, _committed, missing, cut=cutting.ClusterCut):
+    return cut(image, ends, (), missing)
+
+
+async def _flush_without_waiting(self):
+    await self._put_shared()
+
+
+def _all_older_objects(self, oldest):
+    names = self._numbered(archive.DATA)
+    return [name for number, name in names if number < oldest.number], {name for _, name in names}
+
+
+async def _no_pinned_offset(_self, _group, offset):
+    return offset
+
+
+async def _no_pinned_topics(_self):
+    return set()
+
+
+async def _successor_by_force(self, newest, _force, successor=prefix.MetaClaims.successor):
+    return await successor(self, newest, True)
+
+
+async def _renew_once(self, newest, force=False, renew=Ownership._renew):
+    return newest if newest is not None and self._claims.knows(newest) else await renew(self, newest, force)
+
+
+BACKUP_MUTANTS = {
+    "backup: commits go on during the cut": _mutant("faults", (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
+    "backup: decided commits are aborted": _mutant("faults", (cutting, "ClusterCut", _cut_without_commits)),
+    "backup: partitions are cut before the pause": _mutant("faults", (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
+    "backup: a manifest comes before its objects": _mutant(
+        "faults", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
+    ),
+    "backup: objects of earlier backups are collected": _mutant("faults", (archive.Archive, "garbage", _all_older_objects)),
+    "backup: pinned records are deleted": _mutant("stall", (Pins, "deletable_below", _no_pinned_offset)),
+    "backup: a pinned topic is deleted": _mutant("stall", (Pins, "topics", _no_pinned_topics)),
+    "backup: an unknown token is accepted": _mutant("older_disks", (prefix.MetaClaims, "successor", _successor_by_force)),
+    "backup: the owner record is written only once": _mutant("older_disks", (Ownership, "_renew", _renew_once)),
+    "backup: two histories are joined": _mutant(
+        "older_disks", (rounds.Rounds, "_history", lambda _: ""), (saving, "continues", lambda chain, *_: chain.start is None)
+    ),
+}
