@@ -26,6 +26,8 @@ KAFKA_COMMANDS = (
     "consume orders --last 1",
 )
 ADMIN_COMMANDS = ("status", "health", "nodes", "partitions", "replication-status", "term", "disk-stats", "memory-stats", "snapshot-status")
+BUCKET_COMMANDS = ("remote status", "upgrade status")
+"""They came with 0.3.0, the first release whose recording has a bucket."""
 
 
 def output_of(*arguments):
@@ -105,7 +107,8 @@ def supervised(sources, folder):
 def printed(sources, cluster):
     """The fields in the JSON output of kraft-ctl."""
     found = set()
-    for command in (*KAFKA_COMMANDS, *ADMIN_COMMANDS):
+    has_bucket = "CHRONIK_REMOTE_URL" in cluster.nodes[1].environment
+    for command in (*KAFKA_COMMANDS, *ADMIN_COMMANDS, *(BUCKET_COMMANDS if has_bucket else ())):
         where = ("-b", cluster.bootstrap) if command in KAFKA_COMMANDS else ("--admin", f"127.0.0.1:{cluster.nodes[1].admin}")
         text = output_of(sources / "chronik" / "ctl.py", *command.split(), *where, "--format", "json")
         found.update(fields(f"output of kraft-ctl {command}: ", json.loads(text)))

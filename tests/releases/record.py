@@ -1,6 +1,7 @@
 """Records a release, once: `python -m tests.releases.record NAME SOURCES`, with the folder of its unpacked sources.
 
 NAME.names lists its names. NAME.tar.xz has the data directories of three nodes, two of them killed, and `content`: what a client read from them.
+Since 0.3.0 it also has `bucket`, with tiered records and a backup, and `additions`: what a client saw of `tests.releases.additions`.
 """
 
 import sys
@@ -10,7 +11,7 @@ import time
 from pathlib import Path
 
 from tests.processes import ProcessCluster, wait_until
-from tests.releases import names, stored
+from tests.releases import additions, names, stored
 
 HERE = Path(__file__).parent
 SETTLE_S = 15
@@ -19,25 +20,32 @@ SETTLE_S = 15
 
 def record(name, sources, folder):
     is_first = not (sources / "chronik").is_dir()
-    cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, "PYTHONPATH": str(sources)})
+    has_bucket = (sources / "broker" / "remote").is_dir()
+    remote = additions.environment(folder) if has_bucket else {}
+    cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **remote, "PYTHONPATH": str(sources)})
     for node in cluster.nodes.values():
         node.program = [sys.executable, "-P", "-m", "cli.main" if is_first else "chronik"]
     with cluster:
         stored.create_topics(cluster, {} if is_first else {"retention.ms": "-1"})
         stored.write(cluster, 0)
+        if has_bucket:
+            additions.write(cluster)
         for node in cluster.nodes.values():
             node.terminate()  # moves the records to segments
         cluster.start()
         stored.write(cluster, 1)
         wait_until("both commits", lambda: sum("committed" in line for line in stored.read(cluster)) == 2)
         (folder / "content").write_text("\n".join(stored.read(cluster)))
+        if has_bucket:
+            (folder / "additions").write_text("\n".join(additions.read(cluster)))
+            additions.wait_saved(cluster)
         time.sleep(SETTLE_S)
         found = names.declared(sources) | names.served(cluster) | (set() if is_first else names.printed(sources, cluster))
         cluster.nodes[1].terminate()
     found |= set() if is_first else names.supervised(sources, folder)
     (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for path in (folder / "content", *folder.glob("node-*/data")):
+        for path in (folder / "content", *folder.glob("additions"), *folder.glob("bucket"), *folder.glob("node-*/data")):
             archive.add(path, path.relative_to(folder))
 
 

@@ -51,20 +51,30 @@ def consumer_of(cluster):
     return Consumer({"bootstrap.servers": cluster.bootstrap, **QUIET, **settings})
 
 
-def read(cluster):
-    """One line for each committed record, and one for the offset of the group."""
-    consumer, unfinished, lines = consumer_of(cluster), set(PARTITIONS), []
-    consumer.assign([TopicPartition(*one, OFFSET_BEGINNING) for one in PARTITIONS])
+def records_of(consumer, partitions):
+    """All committed records."""
+    unfinished, records = set(partitions), []
+    consumer.assign([TopicPartition(*one, OFFSET_BEGINNING) for one in partitions])
 
     def finished():
         for one in consumer.consume(100, 0.1):
             if one.error() is None:
-                lines.append(f"{one.topic()}-{one.partition()} {one.offset():3} {one.timestamp()} {one.key()} {one.headers()} {one.value()}")
+                records.append(one)
             elif one.error().code() == KafkaError._PARTITION_EOF:
                 unfinished.discard((one.topic(), one.partition()))
         return not unfinished
 
     wait_until("the ends of all partitions", finished)
+    return records
+
+
+def read(cluster):
+    """One line for each committed record, and one for the offset of the group."""
+    consumer = consumer_of(cluster)
+    lines = [
+        f"{one.topic()}-{one.partition()} {one.offset():3} {one.timestamp()} {one.key()} {one.headers()} {one.value()}"
+        for one in records_of(consumer, PARTITIONS)
+    ]
     lines.append(f"group billing {consumer.committed([TopicPartition('orders', 0)], 60)[0].offset}")
     consumer.close()
     return sorted(lines)
