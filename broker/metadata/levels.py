@@ -37,7 +37,7 @@ RELEASE_0_3: Final = 8
 FEATURE_LEVEL: Final = RELEASE_0_3
 """The highest level that this version knows. New clusters begin with it."""
 RELEASES: Final = {AUTOMATIC_MAX: "0.2.0", RELEASE_0_3: "0.3.0"}
-"""The first release that knows each level."""
+"""The first release that knows each level. A release that adds no format has no level of its own."""
 
 
 def is_finalized(image: MetadataImage, level: int) -> bool:

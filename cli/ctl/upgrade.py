@@ -34,21 +34,22 @@ def finalize(session: Session, yes: YesFlag = False) -> Answer:
     found = _state(session)
     if found["obstacles"]:
         why = ", ".join(found["obstacles"])
-        raise CommandError(Exit.FAILED, f"the upgrade cannot be finalized: {why}; run {found['release']} on all nodes, or remove those that are gone")
+        remedy = f"run {found['release']} or later on all nodes, or remove those that are gone"
+        raise CommandError(Exit.FAILED, f"the upgrade cannot be finalized: {why}; {remedy}")
     if not found["finalized"]:
-        session.confirm(f"Finalize the upgrade to {found['release']}? No node can go back to {found['can_go_back_to']} afterwards.", yes)
+        session.confirm(f"Finalize the upgrade? No node can go back to {found['can_go_back_to']} afterwards.", yes)
         found = session.admin().post(f"{PATH}/finalize", {})
     return Answer(found, summary(found))
 
 
 def summary(found: Mapping[str, Any]) -> list[str]:
+    """`release` is the last one that added formats. The nodes may run a later version."""
+    needed = f"version {found['release']} or later"
     if found["finalized"]:
-        return [f"Version {found['release']} is finalized: all its features work, and no node can go back."]
-    step = f"Finalize needs it on all nodes: {', '.join(found['obstacles'])}" if found["obstacles"] else "To finish it: kraft-ctl upgrade finalize"
-    return [
-        f"The upgrade to {found['release']} is not finalized: some features wait, and nodes can go back to {found['can_go_back_to']}.",
-        f"  {step}",
-    ]
+        return [f"The cluster is finalized: all features work, and its nodes need {needed}."]
+    obstacles = ", ".join(found["obstacles"])
+    step = f"Finalize needs {needed} on all nodes: {obstacles}" if obstacles else "To finish it: kraft-ctl upgrade finalize"
+    return [f"The upgrade is not finalized: some features wait, and nodes can go back to {found['can_go_back_to']}.", f"  {step}"]
 
 
 def _state(session: Session) -> Any:

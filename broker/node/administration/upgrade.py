@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -32,14 +33,20 @@ class Upgrade:
         image, alive = self._base.image(), self._health.alive()
         finalized = is_finalized(image, FEATURE_LEVEL)
         versions = {node: one.report.version for node, one in self._health.neighbours.reports().items()} | {self._base.node_id: VERSION}
+        oldest = RELEASES[FEATURE_LEVEL if finalized else max(image.feature_level, AUTOMATIC_MAX)]
         return {
             "release": RELEASES[FEATURE_LEVEL],
             "finalized": finalized,
-            "can_go_back_to": None if finalized else RELEASES[max(image.feature_level, AUTOMATIC_MAX)],
+            "can_go_back_to": None if oldest == VERSION else oldest,
             "feature_level": image.feature_level,
             "obstacles": obstacles(image, alive),
             "nodes": [
-                {"node_id": node, "version": versions.get(node), "upgraded": broker.feature_level >= FEATURE_LEVEL, "reachable": node in alive}
+                {
+                    "node_id": node,
+                    "version": versions.get(node),
+                    "upgraded": _is_upgraded(broker.feature_level, versions.get(node)),
+                    "reachable": node in alive,
+                }
                 for node, broker in sorted(image.brokers.items())
             ],
         }
@@ -54,3 +61,13 @@ class Upgrade:
             code = "timeout" if error.code == ErrorCode.REQUEST_TIMED_OUT else "not_upgraded"
             raise Refused(code, error.message.rstrip("."), "see kraft-ctl upgrade status") from error
         return self.status()
+
+
+def _is_upgraded(level: int, version: str | None) -> bool:
+    """A release that adds no format has the level of the one before it, so only the version shows the difference."""
+    is_older = version is not None and _numbers(version) < _numbers(VERSION)
+    return level >= FEATURE_LEVEL and not is_older
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(part) for part in re.findall("[0-9]+", version)[:3]]
