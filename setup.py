@@ -26,12 +26,27 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from chronik._packages import PACKAGES, PLACE
 
 BELOW = f"chronik.{PLACE}"
+GROUP = f"{BELOW}.chronik"
+"""mypyc's name for the one shared library of all compiled modules. A dotted name makes it importable without a change of `sys.path`."""
+BUILD = Path("build", "wheel")
+"""All that a build writes. Its neighbours, such as the manual in build/site, stay."""
+C_CODE = BUILD / "c"
+HEADERS = C_CODE / "chronik" / PLACE
 
 COMPILED = (
+    "chronik/_base/errors",
+    "chronik/_kafka/records/batch",
+    "chronik/_kafka/records/control",
+    "chronik/_kafka/records/record_scan",
+    "chronik/_kafka/records/schema_scan",
+    "chronik/_kafka/protocol/fetch",
+    "chronik/_kafka/protocol/headers",
+    "chronik/_kafka/protocol/metadata",
+    "chronik/_kafka/protocol/primitives",
+    "chronik/_kafka/protocol/produce",
     "wal/logs/checkpoint_draft",
     "wal/segments/durable",
     "wal/entry",
-    "chronik/_base/errors",
     "wal/logs/background",
     "wal/logs/flush_frames",
     "wal/logs/flushes",
@@ -94,15 +109,6 @@ COMPILED = (
     "broker/partition/transactions",
     "broker/partition/verification",
     "broker/partition/waiters",
-    "chronik/_kafka/records/batch",
-    "chronik/_kafka/records/control",
-    "chronik/_kafka/records/record_scan",
-    "chronik/_kafka/records/schema_scan",
-    "chronik/_kafka/protocol/fetch",
-    "chronik/_kafka/protocol/headers",
-    "chronik/_kafka/protocol/metadata",
-    "chronik/_kafka/protocol/primitives",
-    "chronik/_kafka/protocol/produce",
     "broker/network/blocked_by",
     "broker/network/connection",
     "broker/network/deadlines",
@@ -151,10 +157,11 @@ class BuildExtensions(build_ext):
 
     def build_extensions(self) -> None:
         library, *stubs = self.extensions
-        self._precompile(library, "build/__native_chronik.h.gch", "build/__native_internal_chronik.h")
-        self._precompile(library, "build/stubs/Python.h.gch", f"{sysconfig.get_path('include')}/Python.h")
+        library.include_dirs.append(str(HEADERS))
+        self._precompile(library, HEADERS / "__native_chronik.h.gch", HEADERS / "__native_internal_chronik.h")
+        self._precompile(library, BUILD / "stubs" / "Python.h.gch", Path(sysconfig.get_path("include"), "Python.h"))
         for stub in stubs:
-            stub.include_dirs = ["build/stubs"]
+            stub.include_dirs = [str(BUILD / "stubs")]
         compile_files: Callable[..., list[str]] = self.compiler.compile
 
         def compile_file(source: str, extra_postargs: list[str], **options: Any) -> list[str]:
@@ -172,9 +179,9 @@ class BuildExtensions(build_ext):
         self.compiler.compile = compile_in_parallel
         super().build_extensions()
 
-    def _precompile(self, library: Extension, target: str, header: str) -> None:
+    def _precompile(self, library: Extension, target: Path, header: Path) -> None:
         """Parse a header once for a hundred files. GCC uses the result if there is one; other compilers ignore it."""
-        Path(target).parent.mkdir(exist_ok=True)
+        target.parent.mkdir(exist_ok=True)
         includes = [f"-I{directory}" for directory in (*library.include_dirs, *self.include_dirs)]
         subprocess.run([*self.compiler.compiler_so, *includes, *library.extra_compile_args, "-c", header, "-o", target], check=False)
 
@@ -213,18 +220,21 @@ def translate() -> list[Extension]:
     # Types of other packages and errors outside the compiled modules are the business of `make check`.
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
     files = [f"{module}.py" for module in COMPILED]
-    found = mypycify([*options, *files], opt_level="1", debug_level="0", multi_file=True, group_name="chronik")
+    found = mypycify([*options, *files], opt_level="1", debug_level="0", multi_file=True, group_name=GROUP, target_dir=str(C_CODE))
     for extension in found:
-        extension.name = f"{BELOW}.{extension.name}"  # beside its source; the code inside keeps the name under which the broker imports it
+        if extension.name.partition(".")[0] in PACKAGES:
+            extension.name = f"{BELOW}.{extension.name}"  # beside its source; the code inside keeps the name that the broker imports
         extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]
     return found
 
 
 def extensions() -> list[Extension]:
     """Return the hot modules as C extensions. An empty list means that the broker will run interpreted."""
-    if os.environ.get("CHRONIK_COMPILED") == "0" or not {"build", "bdist_wheel"}.intersection(sys.argv):
+    if not {"build", "bdist_wheel"}.intersection(sys.argv):
         return []
-    shutil.rmtree("build", ignore_errors=True)  # setuptools would put modules into the wheel that have been removed since the last build
+    shutil.rmtree(BUILD, ignore_errors=True)  # setuptools would put modules into the wheel that have been removed since the last build
+    if os.environ.get("CHRONIK_COMPILED") == "0":
+        return []
     lacking = missing()
     if not lacking:
         try:
@@ -245,4 +255,5 @@ if __name__ == "__main__":
         package_data={"chronik": ["py.typed"], f"{BELOW}.gateway.console": ["static/*"]},
         ext_modules=extensions(),
         cmdclass={"build_ext": BuildExtensions},
+        options={"build": {"build_base": str(BUILD)}},
     )

@@ -1,7 +1,7 @@
 """Chronik, a Kafka-compatible broker. This is the only package that its installation makes importable.
 
 The broker runs in separate processes. Its packages (`cli`, `broker`, `raft`, `wal`, `admin_api`) are importable only there, so this package never
-imports them.
+imports them. They import its private packages `_kafka` and `_base`.
 """
 
 from __future__ import annotations

@@ -9,13 +9,7 @@ from pathlib import Path
 import pytest
 
 import chronik
-from chronik._packages import LIBRARY, PLACE, CompiledError, activate
-
-
-@pytest.fixture(autouse=True)
-def restored_import_system(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "path", list(sys.path))
-    monkeypatch.setattr(sys, "path_hooks", list(sys.path_hooks))
+from chronik._packages import CHECKOUT, LIBRARY, PACKAGES, PLACE, CompiledError, choose
 
 
 def put(place: Path, source: str = "", compiled: bool = False) -> Path:
@@ -32,8 +26,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def chosen(checkout: Path, wanted: str = "auto") -> Path:
-    activate(wanted, home=checkout / "chronik")
-    return Path(sys.path[0])
+    return choose(wanted, checkout / "chronik")
 
 
 def test_a_checkout_uses_its_sources(checkout: Path) -> None:
@@ -51,6 +44,16 @@ def test_a_checkout_uses_its_compiled_copy_until_a_source_changes(checkout: Path
     assert chosen(checkout) == checkout
     with pytest.raises(CompiledError, match="`make compiled`"):
         chosen(checkout, "1")
+
+
+def test_the_compiled_copy_is_not_used_after_a_change_of_the_library(checkout):
+    copy = put(checkout / ".compiled" / "chronik" / PLACE, "A = 1\n", compiled=True)
+    for home in (checkout / "chronik", copy.parent):
+        (home / "_kafka").mkdir(parents=True)
+        (home / "_kafka" / "errors.py").write_text("B = 1\n")
+    assert chosen(checkout) == copy
+    (checkout / "chronik" / "_kafka" / "errors.py").write_text("B = 2\n")
+    assert chosen(checkout) == checkout
 
 
 def test_a_copy_for_another_python_is_not_used(checkout: Path) -> None:
@@ -77,3 +80,37 @@ def test_the_program_runs_from_any_directory(tmp_path: Path) -> None:
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('a package of the user')\n")
     done = subprocess.run([*chronik.program(), "--version"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout.startswith(f"chronik-server {chronik.__version__} ("), done.stderr
+
+
+def run_in_checkout(code):
+    return subprocess.run([sys.executable, "-c", code], cwd=CHECKOUT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("before", ["import chronik._kafka.errors", "activate('0')"])
+def test_compiled_modules_are_refused_after_interpreted_ones(before):
+    done = run_in_checkout(f"from chronik._packages import activate; {before}; activate('1')")
+    assert "has imported the hot modules in the other form" in done.stderr
+
+
+def test_the_pytest_plugin_leaves_the_form_open():
+    """pytest imports it before `tests/__init__.py` chooses the form."""
+    done = run_in_checkout("import sys, chronik.pytest_plugin; print(*sys.modules)")
+    assert {name for name in done.stdout.split() if name.startswith("chronik.")} == {"chronik.pytest_plugin"}, done.stderr
+
+
+IMPORT_THE_LIBRARY = """
+import importlib, pkgutil, sys
+before = set(sys.modules)
+import chronik._kafka
+for module in pkgutil.walk_packages(chronik._kafka.__path__, "chronik._kafka."):
+    if "._generated." not in module.name:
+        importlib.import_module(module.name)
+print(*{name.partition(".")[0] for name in sys.modules.keys() - before} - sys.stdlib_module_names)
+"""
+
+
+def test_the_library_imports_no_broker_and_no_large_package():
+    done = run_in_checkout(IMPORT_THE_LIBRARY)
+    imported = set(done.stdout.split())
+    assert "chronik" in imported, done.stderr
+    assert imported.isdisjoint({*PACKAGES, "aiokafka", "cryptography", "fastapi", "google", "grpc", "obstore", "rich", "typer", "uvloop"})
