@@ -11,17 +11,19 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-FOLDER = ROOT / "raft" / "transport"
+STUBS = "tests/grpc_stubs"
+"""Only tests use gRPC's generated clients."""
 NAMES = ("chronik_raft", "chronik_cluster")
 OLDEST_PROTOBUF, OLDEST_GRPC = "5.29.0", "1.71.0"
 
 
 def generate(target: Path) -> None:
-    """Write the modules for all .proto files below `target` (as raft/transport/...). Raises RuntimeError if one does not compile."""
+    """Write the modules for all .proto files below `target` (in raft/transport and STUBS). Raises RuntimeError if one does not compile."""
     import grpc_tools  # type: ignore[import-untyped,unused-ignore]
     from grpc_tools import protoc  # type: ignore[import-untyped,unused-ignore]
 
     well_known = Path(grpc_tools.__file__).parent / "_proto"
+    (target / STUBS).mkdir(parents=True, exist_ok=True)
     for name in NAMES:
         code = protoc.main(
             [
@@ -36,8 +38,9 @@ def generate(target: Path) -> None:
         )
         if code:
             raise RuntimeError(f"raft/transport/{name}.proto does not compile; the compiler's message is above")
-        for ending in ("pb2", "pb2_grpc"):
-            path = target / f"raft/transport/{name}_{ending}.py"
+        messages = target / f"raft/transport/{name}_pb2.py"
+        stubs = messages.with_name(f"{name}_pb2_grpc.py").replace(target / STUBS / f"{name}_pb2_grpc.py")
+        for path in (messages, stubs):
             path.write_text(_for_oldest_versions(path.read_text()))
 
 
@@ -49,18 +52,18 @@ def _for_oldest_versions(code: str) -> str:
 
 
 def outdated() -> list[str]:
-    """File names of the committed modules that are not up to date."""
+    """Paths of the committed modules that are not up to date."""
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
-        made = {path.name: path.read_bytes() for path in (Path(scratch) / "raft" / "transport").iterdir()}
-    return sorted(name for name, content in made.items() if not (FOLDER / name).exists() or (FOLDER / name).read_bytes() != content)
+        made = {str(path.relative_to(scratch)): path.read_bytes() for path in Path(scratch).glob("*/*/*")}
+    return sorted(name for name, content in made.items() if not (ROOT / name).exists() or (ROOT / name).read_bytes() != content)
 
 
 def main(arguments: list[str]) -> int:
     if arguments == ["--check"]:
         stale = outdated()
         for name in stale:
-            print(f"raft/transport/{name} is out of date; run: python -m tools.grpc_code", file=sys.stderr)
+            print(f"{name} is out of date; run: python -m tools.grpc_code", file=sys.stderr)
         return 1 if stale else 0
     if arguments:
         print("usage: python -m tools.grpc_code [--check]", file=sys.stderr)

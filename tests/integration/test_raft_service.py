@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from raft.transport import chronik_raft_pb2 as pb
-from raft.transport import chronik_raft_pb2_grpc as rpc
+from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 

@@ -39,7 +39,8 @@ def python_names(name, thing):
 
 def names(sources):
     yield from flags("chronik-server", typer.main.get_command(import_module("cli.app").app))
-    for key in import_module("cli.keys").KEYS.values():
+    keys = "cli.config.keys" if (sources / "cli/config/keys.py").is_file() else "cli.keys"
+    for key in import_module(keys).KEYS.values():
         yield f"key {key.name}"
         yield from (f"variable {name}" for name in key.env_names)
     settings = import_module("broker.settings")

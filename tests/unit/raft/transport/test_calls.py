@@ -12,7 +12,6 @@ from chronik._base.errors import DataDirectoryError
 from raft.core.cluster_id import next_recovery
 from raft.transport import calls
 from raft.transport import chronik_cluster_pb2 as pb
-from raft.transport import chronik_cluster_pb2_grpc as rpc
 from raft.transport.options import (
     BUSY_CODE,
     FAILED_CODE,
@@ -23,6 +22,7 @@ from raft.transport.options import (
     UnreachableError,
     channel_options,
 )
+from tests.grpc_stubs import chronik_cluster_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, Node, introduce
 
 MakeNode = Callable[..., Node]

@@ -19,11 +19,11 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
-from raft.transport import chronik_raft_pb2_grpc as rpc
 from raft.transport import generate, options
 from raft.transport.options import RemoteError
 from raft.transport.services import GroupStatus, JoinRequest, JoinResponse
 from tests.conditions import until
+from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, Node
 from wal.entry import META_GROUP, META_TOPIC_ID, GroupId, group_id
 

@@ -19,9 +19,9 @@ from crc32c import crc32c
 
 from chronik._base.errors import DamageError, DiskFullError
 from raft.transport import chronik_raft_pb2 as pb
-from raft.transport import chronik_raft_pb2_grpc as rpc
 from raft.transport.options import TransportError
 from tests.conditions import until
+from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node
 from wal.entry import GroupId, group_id
 

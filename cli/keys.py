@@ -1,3 +1,0 @@
-"""The place at which `tests/releases` finds the keys of every release."""
-
-from cli.config.keys import KEYS as KEYS
