@@ -24,6 +24,11 @@ PINNED = {name: str(CHECKOUT / "constraints.txt") for name in ("PIP_CONSTRAINT",
 _SOURCE = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
 
 
+def clean_environment(**more: str) -> dict[str, str]:
+    """The environment variables without those through which the installed program could find this checkout."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CHRONIK_", "VIRTUAL_ENV"))} | more
+
+
 def build() -> Path:
     """Build a wheel of the current sources with compiled modules, and return its path. Prints the output and raises CalledProcessError on failure.
 

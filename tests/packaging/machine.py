@@ -12,14 +12,12 @@ import shlex
 import signal
 import socket
 import subprocess
-import sys
 import uuid
 from contextlib import suppress
 from pathlib import Path
 
 from chronik._packages import CHECKOUT
-from tests.packaging.build import PINNED
-from tests.packaging.test_install import clean_environment
+from tests.packaging.build import clean_environment
 
 INSTALL, START = (block.splitlines() for block in re.findall(r"```bash\n(.*?)```", (CHECKOUT / "docs/operations/install.md").read_text(), re.DOTALL))
 _ABSOLUTE_PATH = re.compile(r'(?:^|(?<=[\s="]))/(?=\w)')
@@ -50,7 +48,7 @@ class Machine:
         return [self._moved(word) for word in shlex.split(line)]
 
     def _execute(self, *words: str | Path, codes: tuple[int, ...] = (0,)) -> str:
-        done = subprocess.run(words, cwd=CHECKOUT, env=clean_environment(**PINNED, **self._variables), capture_output=True, text=True, check=False)
+        done = subprocess.run(words, cwd=CHECKOUT, env=clean_environment(**self._variables), capture_output=True, text=True, check=False)
         assert done.returncode in codes, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout
 
@@ -63,18 +61,14 @@ class Machine:
         assert words[0] in ("install", "ln", "chronik-server", "kraft-ctl"), f"no stand-in for: {line}"
         return self._execute(*words, codes=codes)
 
-    def install(self, wheel: Path, first: Machine) -> None:
-        """`wheel` is what pip would build. The machines share the environment of the `first`, which takes long to make."""
+    def install(self, environment: Path) -> None:
+        """`environment` is the virtual environment that the page's lines with venv and pip would make. All machines share it."""
         for line in INSTALL:
             match self._words(line):
                 case ["python3", "-m", "venv", home]:
-                    if self is first:
-                        self._execute(sys.executable, "-m", "venv", home)
-                    else:
-                        Path(home).symlink_to(first.root / Path(home).relative_to(self.root))
-                case [pip, "install", "-c", constraints, ".[profile]"] if Path(pip).is_relative_to(self.root):
-                    if self is first:
-                        self._execute(pip, "install", "--no-compile", "-c", CHECKOUT / constraints, f"{wheel}[profile]")
+                    Path(home).symlink_to(environment)
+                case [pip, "install", "-c", "constraints.txt", ".[profile]"]:
+                    assert Path(pip).resolve().parent == environment / "bin"
                 case _:
                     self.run(line)
 

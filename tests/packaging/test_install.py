@@ -3,32 +3,32 @@
 from __future__ import annotations
 
 import json
-import os
+import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 import zipfile
 from collections.abc import Iterator
 from importlib.metadata import Distribution
 from pathlib import Path
 
+import grimp
 import httpx
 import pytest
 from kafka import KafkaConsumer, KafkaProducer
 
 import chronik
 from benchmarks.ports import free_base
-from chronik._packages import PACKAGES, PLACE, VARIABLE
-from tests.packaging.build import PINNED
+from chronik._packages import CHECKOUT, PACKAGES, PLACE, VARIABLE
+from raft.transport import protobuf
+from setup import COMPILED
+from tests.packaging.build import clean_environment
 
-# It may compile, and it installs from the package index. All tests run among those with real nodes, so that the wheel is installed once.
+# It may compile, and it installs from the package index.
 pytestmark = [pytest.mark.timeout(900), pytest.mark.cluster]
+OUR_NAMES = (*PACKAGES, "client", "tests", "tools")
 RECORDS = [b"%d" % number for number in range(100)]
-
-
-def clean_environment(**more: str) -> dict[str, str]:
-    """The environment variables without those through which the installed program could find this checkout."""
-    return {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CHRONIK_", "VIRTUAL_ENV"))} | more
 
 
 def run(*command: str | Path, where: Path, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -36,22 +36,13 @@ def run(*command: str | Path, where: Path, **environment: str) -> subprocess.Com
 
 
 @pytest.fixture(scope="module")
-def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The `bin` directory of a new virtual environment with the installed wheel."""
-    home = tmp_path_factory.mktemp("environment")
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True)
-    done = run(sys.executable, "-m", "pip", "--python", home / "bin" / "python", "install", "--quiet", wheel, where=home, **PINNED)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return home / "bin"
-
-
-@pytest.fixture
-def project(tmp_path: Path) -> Path:
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A user's directory, with packages of the same names as ours."""
-    for name in (*PACKAGES, "tests"):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "__init__.py").write_text("MINE = True\n")
-    return tmp_path
+    folder = tmp_path_factory.mktemp("project")
+    for name in OUR_NAMES:
+        (folder / name).mkdir()
+        (folder / name / "__init__.py").write_text("MINE = True\n")
+    return folder
 
 
 def test_the_installation_adds_one_importable_name(installed: Path, tmp_path: Path) -> None:
@@ -60,8 +51,60 @@ def test_the_installation_adds_one_importable_name(installed: Path, tmp_path: Pa
     assert {file.parts[0] for file in distribution.files or () if ".." not in file.parts} == {"chronik", files.name}
     assert (distribution.read_text("top_level.txt") or "").split() == ["chronik"]
     assert distribution.version == chronik.__version__
-    for name in (*PACKAGES, "chronik__mypyc", PLACE):
-        assert f"No module named '{name}'" in run(installed / "python", "-c", f"import {name}", where=tmp_path).stderr
+    search = "import importlib.util, sys; print([name for name in sys.argv[1:] if importlib.util.find_spec(name)])"
+    assert run(installed / "python", "-c", search, *OUR_NAMES, "chronik", "chronik__mypyc", PLACE, where=tmp_path).stdout == "['chronik']\n"
+
+
+def test_the_wheel_has_only_modules_that_the_product_imports(wheel):
+    """So it has no generator, and nothing that only tests use."""
+    graph = grimp.build_graph("chronik", *PACKAGES, cache_dir=None)
+    loaded_by_name = {*graph.find_children("broker.handlers"), protobuf.RAFT, protobuf.CLUSTER}
+    starts = {"chronik.__main__", "chronik.ctl", "chronik.pytest_plugin", "cli.standins.main", *loaded_by_name}
+    used = starts.union(*map(graph.find_upstream_modules, starts))
+    with zipfile.ZipFile(wheel) as archive:
+        files = [name for name in archive.namelist() if name.endswith(".py") and not name.endswith("__init__.py")]
+    shipped = {name.removeprefix(f"chronik/{PLACE}/").removesuffix(".py").replace("/", ".") for name in files}
+    assert len(shipped) > 500
+    assert shipped - used == set()
+
+
+def test_each_listed_module_is_compiled_beside_its_source(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        compiled = {name.partition(".")[0] for name in archive.namelist() if name.endswith(".so")}
+    listed = {name if name.startswith("chronik/") else f"chronik/{PLACE}/{name}" for name in COMPILED}
+    assert compiled == {*listed, f"chronik/{PLACE}/chronik__mypyc"}
+
+
+FORMS = """
+import sys
+{before}
+from chronik._packages import activate
+activate(sys.argv[1])
+from broker.partition import appending
+from chronik._kafka.records import batch
+print(*(type(module.__spec__.loader).__name__ for module in (appending, batch)))
+"""
+LIBRARY_FIRST = "import chronik._kafka.client.consumer"
+
+
+@pytest.mark.parametrize(
+    ("before", "wanted", "loader"),
+    [("", "0", "SourceFileLoader"), ("", "1", "ExtensionFileLoader"), (LIBRARY_FIRST, "auto", "ExtensionFileLoader")],
+)
+def test_the_broker_and_the_library_have_the_same_form(installed, tmp_path, before, wanted, loader):
+    done = run(installed / "python", "-c", FORMS.format(before=before), wanted, where=tmp_path)
+    assert done.stdout.split() == [loader, loader], done.stderr
+
+
+@pytest.mark.parametrize(("before", "loader"), [("", "ExtensionFileLoader"), (LIBRARY_FIRST, "SourceFileLoader")])
+def test_a_checkout_uses_its_compiled_copy_for_both_or_for_none(wheel, before, loader):
+    done = run(sys.executable, "-c", FORMS.format(before=before), "auto", where=CHECKOUT)
+    assert done.stdout.split() == [loader, loader], done.stderr
+
+
+def test_the_sources_are_refused_after_the_compiled_library(installed, tmp_path):
+    done = run(installed / "python", "-c", FORMS.format(before=LIBRARY_FIRST), "0", where=tmp_path)
+    assert "has imported the hot modules in the other form" in done.stderr
 
 
 def test_the_program_never_imports_the_users_packages(installed: Path, project: Path) -> None:
@@ -84,11 +127,21 @@ def test_the_sources_run_when_asked_for(installed: Path, tmp_path: Path) -> None
 
 
 def test_without_a_compiler_the_wheel_is_pure_python(wheel: Path, tmp_path: Path) -> None:
-    (source,) = wheel.parent.glob("*.tar.gz")
+    """The build also keeps the manual, and takes nothing from an earlier build."""
+    with tarfile.open(next(wheel.parent.glob("*.tar.gz"))) as archive:
+        archive.extractall(tmp_path, filter="data")
+    (source,) = tmp_path.iterdir()
+    manual = source / "build/site/index.html"
+    removed_since = source / "build/wheel/lib/chronik/removed.py"
+    for file in (manual, removed_since):
+        file.parent.mkdir(parents=True)
+        file.touch()
     options = ["--verbose", "--no-deps", "--no-build-isolation", "--wheel-dir", str(tmp_path)]
     done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC="no-such-compiler")
     assert "chronik is not compiled" in done.stdout + done.stderr
-    assert [file.name for file in tmp_path.glob("*.whl")] == [f"chronik-{chronik.__version__}-py3-none-any.whl"]
+    with zipfile.ZipFile(tmp_path / f"chronik-{chronik.__version__}-py3-none-any.whl") as built:
+        assert "chronik/removed.py" not in built.namelist()
+    assert manual.exists()
 
 
 @pytest.mark.long
@@ -106,7 +159,7 @@ def test_a_compiler_that_fails_midway_leaves_no_compiled_module(wheel, tmp_path)
         assert [name for name in archive.namelist() if name.endswith(".so")] == []
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def cluster(installed: Path, project: Path) -> Iterator[tuple[str, str]]:
     """Three nodes, started by `chronik-server dev`: their bootstrap servers, and the URL of a console."""
     base = free_base([10 * node + offset for node in range(3) for offset in (0, 1, 5)])
@@ -137,3 +190,16 @@ def test_records_are_produced_and_consumed(cluster: tuple[str, str], project: Pa
         assert http.post("api/records", json={"topic": "greetings"}).json()["records"][0]["offset"] == len(RECORDS) - 1
     logs = [file.read_text() for file in project.glob("chronik-dev/node-*/node.log")]
     assert len(logs) == 3 and all("Hot modules run compiled" in log and "Traceback" not in log for log in logs)
+
+
+def test_a_users_program_produces_and_consumes_with_the_library(installed, cluster, project):
+    program = shutil.copy(Path(__file__).with_name("users_program.py"), project)
+    done = run(installed / "python", program, cluster[0], "one", "two", where=project)
+    assert done.returncode == 0, done.stderr
+    report = json.loads(done.stdout)
+    usual_path = json.loads(run(installed / "python", "-P", "-c", "import json, sys; print(json.dumps(sys.path))", where=project).stdout)
+    assert report["values"] == ["one", "two"]
+    assert report["path"] == [str(project), *usual_path]
+    assert set(report["packages"]).isdisjoint({*OUR_NAMES, "chronik__mypyc"})
+    assert report["loader"] == "ExtensionFileLoader"
+    assert report["own_modules"] == [True, True, True]

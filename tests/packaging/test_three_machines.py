@@ -23,13 +23,13 @@ TOPIC, PARTITIONS, WAIT_S = "orders", range(3), 120
 
 
 @pytest.fixture
-def cluster(wheel, tmp_path):
+def cluster(installed, tmp_path):
     """(machines by node id, Kafka port)"""
     kafka, raft, admin = free_ports(3)
     with ExitStack() as stack:
         machines = {node: stack.enter_context(closing(Machine(tmp_path / str(node), host, admin))) for node, host in HOSTS.items()}
         for node, machine in machines.items():
-            machine.install(wheel, machines[1])
+            machine.install(installed.parent)
             machine.edit(
                 ("node_id = 1", f"node_id = {node}"),
                 ('advertised_node_addr = "node1', f'advertised_node_addr = "node{node}'),
