@@ -169,10 +169,6 @@ class Partition:
     def tier(self) -> TierState:
         return self._marks.tier
 
-    def propose_tier(self, state: TierState) -> None:
-        """Only on the leader. The command may get lost; `tier` shows whether it has acted."""
-        self.propose(state)
-
     @property
     def log_end_offset(self) -> int:
         return self._appender.end_offset

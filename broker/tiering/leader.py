@@ -9,7 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
+from broker.partition.state import encode_command
 from broker.partition.tier_state import TierState
 from broker.remote.requests import TRANSFERS
 from broker.remote.spans import Span
@@ -22,7 +24,7 @@ from wal.entry import Entry
 
 ENTRY_BYTES = 400
 """The memory of an entry without its payload."""
-COMMIT_POLLS = 500
+COMMIT_TIMEOUT_S = 5
 
 
 class Interrupted(Exception):
@@ -38,10 +40,10 @@ class TierLeader:
         self._cache = cache
         self._limits = store.limits.tiering
         self._committing = asyncio.Lock()  # a release does not wait for the requests of an upload
+        self._proposed = partition.tier
         self._oldest_folder = ""  # a directory keeps the empty ones before it
         self.may_have_orphans = True
         self.checked_folder = self.folder_number
-        self.releasing = False
         self.backlog: tuple[int, int] | None = None  # a time, and the offset up to which records were waiting then
         self.retry_ms = 0
         self.next_expiry: tuple[int, object] = 0, None  # the time, unless these settings change before it
@@ -67,16 +69,19 @@ class TierLeader:
             await self._commit(spans=tuple(spans), **changes)
 
     async def _commit(self, **changes: Any) -> None:
-        partition, before = self.partition, self.partition.tier
-        state = replace(before, version=before.version + 1, **changes)
+        """The state decides, not the result: an equal command that has timed out may act in place of this one."""
+        partition = self.partition
+        self._proposed = replace(partition.tier, version=partition.tier.version + 1, **changes)
         if self.leads:
-            partition.propose_tier(state)
-        for _ in range(COMMIT_POLLS):
-            if not self.leads or partition.tier.version != before.version:
-                break
-            await asyncio.sleep(0.01)
-        if partition.tier != state:
+            result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
+            partition.propose(self._make_command, result.set_result)
+            await asyncio.wait([result], timeout=COMMIT_TIMEOUT_S)
+        if partition.tier != self._proposed:
             raise Interrupted("the replicas have not confirmed the upload")
+
+    def _make_command(self) -> bytes:
+        """Called just before the append, so a command that has timed out while it waited is replaced by the next one."""
+        return encode_command(self._proposed)
 
     async def _read(self, offset: int, end: int, left_bytes: int) -> tuple[list[Entry], int]:
         group = self.partition.group

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from broker.io.links import Links
-from broker.io.tasks import Tasks
+from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.prefixes import origin_of
@@ -94,15 +94,16 @@ class Tiering:
         self._leaders: dict[GroupId, TierLeader] = {}
         self._round: list[GroupId] = []
         self._queue: deque[TierLeader] = deque()
-        self._busy: set[GroupId] = set()
+        self._queued: set[GroupId] = set()  # in `_queue`, or with a worker
         self._disk_check_ms = 0
-        self._workers = 0
+        self._workers = OneAtATime(context.tasks.spawn)
+        self._releases = OneAtATime(context.tasks.spawn)
         self._readers = Readers(context.node_id, cache.requests, context.clock, context.links, context.tasks, context.troubles)
         self._image: MetadataImage | None = None
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
         self._gone_ms: dict[str, int] = {}
         self._topic_sweep_ms: int | None = None
-        self._sweeping = False
+        self._topic_sweep = OneAtATime(context.tasks.spawn)
 
     def obstacle(self, config: TopicConfig) -> str:
         """Return why a topic's records are not uploaded, or an empty text."""
@@ -131,9 +132,12 @@ class Tiering:
                 segments = leader.partition.segments()
                 left -= len(segments)
                 self._visit(leader, segments, now_ms)
-        for _ in range(min(len(self._queue), self._limits.workers - self._workers)):
-            self._workers += 1
-            context.tasks.spawn(self._work())
+        self._start_workers()
+
+    def _start_workers(self) -> None:
+        idle = [number for number in range(self._limits.workers) if not self._workers.is_running(number)]
+        for number in idle[: len(self._queue)]:
+            self._workers.maybe_start(self._work, key=number)
 
     def problem_of(self, group: GroupId) -> str:
         """Return why the last step of a partition has failed, or why its records cannot leave the disks."""
@@ -164,8 +168,8 @@ class Tiering:
         if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
             leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + context.pins.grace_ms, partition.log_start_offset
         due = end or group in self.failures or self._expiry_is_due(leader) or self._sweep_is_due(leader)
-        if due and group not in self._busy and now_ms >= leader.retry_ms:
-            self._busy.add(group)
+        if due and group not in self._queued and now_ms >= leader.retry_ms:
+            self._queued.add(group)
             self._queue.append(leader)
 
     def _waiting_end(self, partition: Partition, segments: Sequence[SegmentSummary]) -> int:
@@ -185,7 +189,7 @@ class Tiering:
     def _maybe_release(self, leader: TierLeader, segments: Sequence[SegmentSummary]) -> None:
         """The replicas are asked early, because they cannot read an object during an outage, which is when disks fill up."""
         partition, context = leader.partition, self.context
-        if leader.releasing or partition.tier.end_offset <= partition.local_start_offset or self.obstacle(partition.config):
+        if self._releases.is_running(leader) or partition.tier.end_offset <= partition.local_start_offset or self.obstacle(partition.config):
             return
         holders = context.image().holders(partition.group_id)
         short = not holders.isdisjoint(self._short)
@@ -195,16 +199,13 @@ class Tiering:
         if not short and context.pins.logs_pinned:
             return
         if (offset := releasable(partition, segments, context.wall_time_ms(), short)) > partition.local_start_offset:
-            leader.releasing = True
-            context.tasks.spawn(self._release(leader, offset))
+            self._releases.maybe_start(partial(self._release, leader, offset), key=leader)
 
     async def _release(self, leader: TierLeader, offset: int) -> None:
         try:
             await leader.release(offset)
         except Interrupted as error:
             self.context.troubles.report(STUCK, f"{_name(leader.partition)}: {error}", _name(leader.partition))
-        finally:
-            leader.releasing = False
 
     def _root(self) -> str:
         return f"topics/{origin_of(self.context.image())}"
@@ -216,24 +217,21 @@ class Tiering:
 
     async def _work(self) -> None:
         """Partitions take turns, one object at a time."""
-        try:
-            while self._queue:
-                leader, more = self._queue.popleft(), False
-                try:
-                    more = leader.leads and await self._step(leader)
-                    self._recovered(leader)
-                except (BucketError, Interrupted) as error:
-                    name = _name(leader.partition)
-                    leader.retry_ms = self.context.clock.now_ms() + RETRY_MS
-                    self.failures[leader.partition.group_id] = str(error)
-                    self.context.troubles.report(FAILING if isinstance(error, BucketError) else STUCK, f"{name}: {error}", name)
-                finally:
-                    if more:
-                        self._queue.append(leader)
-                    else:
-                        self._busy.discard(leader.partition.group_id)
-        finally:
-            self._workers -= 1
+        while self._queue:
+            leader, more = self._queue.popleft(), False
+            try:
+                more = leader.leads and await self._step(leader)
+                self._recovered(leader)
+            except (BucketError, Interrupted) as error:
+                name = _name(leader.partition)
+                leader.retry_ms = self.context.clock.now_ms() + RETRY_MS
+                self.failures[leader.partition.group_id] = str(error)
+                self.context.troubles.report(FAILING if isinstance(error, BucketError) else STUCK, f"{name}: {error}", name)
+            finally:
+                if more:
+                    self._queue.append(leader)
+                else:
+                    self._queued.discard(leader.partition.group_id)
 
     async def _step(self, leader: TierLeader) -> bool:
         """Return whether more is to be done. No part may keep the others from running, because each of them frees space."""
@@ -288,7 +286,7 @@ class Tiering:
             leader.next_sweep = None
 
     def _maybe_sweep_topics(self, now_ms: int) -> None:
-        if self._sweeping or not self.store.url:
+        if self._topic_sweep.is_running() or not self.store.url:
             return
         if not self.context.controls():
             self._topic_sweep_ms = None
@@ -300,8 +298,8 @@ class Tiering:
         if self._topic_sweep_ms is None:
             self._topic_sweep_ms = now_ms + (0 if self._topics else FIRST_TOPIC_SWEEP_MS)
         if now_ms >= self._topic_sweep_ms or not before <= self._topics:
-            self._sweeping, self._topic_sweep_ms = True, now_ms + self._limits.topic_sweep_ms
-            self.context.tasks.spawn(self._sweep_topics(now_ms))
+            self._topic_sweep_ms = now_ms + self._limits.topic_sweep_ms
+            self._topic_sweep.maybe_start(partial(self._sweep_topics, now_ms))
 
     async def _sweep_topics(self, now_ms: int) -> None:
         """Delete the objects of topics that can no longer be restored. The image is taken after the listing, so it knows each listed topic."""
@@ -323,8 +321,6 @@ class Tiering:
         except BucketError as error:
             self._topic_sweep_ms = context.clock.now_ms() + RETRY_MS
             context.troubles.report(FAILING, str(error))
-        finally:
-            self._sweeping = False
 
     async def _delete_topic(self, topic: str) -> None:
         for partition in await self.store.folders(topic):

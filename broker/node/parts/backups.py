@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 
 import msgspec
 
@@ -11,6 +12,7 @@ from broker.backup.archive import BackupError
 from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Source
 from broker.coordinator.transactions.service import TransactionService
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metrics import Family, counter, gauge
@@ -49,7 +51,7 @@ class Backups:
         self._source = Source(partitions, transactions, store, pins, base.clock, base.random_id)
         self._context = RoundContext(store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id)
         self._rounds: Rounds | None = None
-        self._busy = False
+        self._saving = OneAtATime(base.tasks.spawn)
         self._term = self._next_ms = self._since_ms = self._failures = 0
         self._failure = self._behind = ""
         base.links.serve(METHOD_BACKUP, self._source.answer)
@@ -65,9 +67,8 @@ class Backups:
             return
         if self._rounds is None or self._term != base.machine.term:
             self._rounds, self._term, self._since_ms, self._next_ms, self._failure = Rounds(self._context), base.machine.term, now_ms, 0, ""
-        if not self._busy and now_ms >= self._next_ms and self._controls():
-            self._busy, self._next_ms = True, now_ms + self._interval_ms
-            base.tasks.spawn(self._save(self._rounds))
+        if now_ms >= self._next_ms and self._controls() and self._saving.maybe_start(partial(self._save, self._rounds)):
+            self._next_ms = now_ms + self._interval_ms
         age_ms = self._age_ms(self._rounds)
         if (stale := self._rounds.stale) and not self._failure:
             more = f" and {len(stale) - 1} more partitions" if len(stale) > 1 else ""
@@ -135,8 +136,6 @@ class Backups:
             self._next_ms = min(self._next_ms, base.clock.now_ms() + (RETRY_MS if not self._failure else 12 * RETRY_MS))
             self._failure = str(error)
             self._failures += 1
-        finally:
-            self._busy = False
 
     async def _collect(self, rounds: Rounds) -> None:
         try:

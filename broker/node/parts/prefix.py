@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from broker.io.tasks import OneAtATime
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.prefixes import ClaimPrefix, origin_of, places_of
@@ -70,14 +71,13 @@ class Prefix:
         self._base = base
         self._url = requests.url
         self.ownership = Ownership(requests, MetaClaims(base, requests.url), base.clock, base.troubles)
-        self._busy = False
+        self._settling = OneAtATime(base.tasks.spawn)
         self._accepted: tuple[object, object] = None, None
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second."""
-        if not self._busy and self._record_is_due(now_ms):
-            self._busy = True
-            self._base.tasks.spawn(self._settle())
+        if self._record_is_due(now_ms):
+            self._settling.maybe_start(self.ownership.settle)
 
     def _record_is_due(self, now_ms: int) -> bool:
         if now_ms < self.ownership.retry_ms:
@@ -98,9 +98,3 @@ class Prefix:
             return True
         self._accepted = image.brokers, claim
         return False
-
-    async def _settle(self) -> None:
-        try:
-            await self.ownership.settle()
-        finally:
-            self._busy = False

@@ -24,7 +24,7 @@ from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import TOPICS
 from tests.simulation.whole.process import WALL_MS
 
-SCENES = ("short", "faults", "stall", "faults", "leaderless", "faults", "older_disks", "faults")
+SCENES = ("short", "faults", "stall", "commits", "leaderless", "faults", "older_disks", "faults")
 """The seed chooses one."""
 LIMITS = replace(TINY, tiering=replace(TINY.tiering, topic_sweep_ms=3_000))
 SETTINGS = {
@@ -71,19 +71,27 @@ class Backup(BucketCluster):
         self._end_faults()
         self._wait_saved()
 
+    def commits(self):
+        """Without other faults, many cuts meet the ends of transactions."""
+        self._end_faults()
+        for name in TOPICS:
+            self.cluster.topics[name][0].paused = True
+        self.jobs = [LedgerJob(self.cluster, number) for number in range(3)]
+        self._wait("many backups", lambda: self.counts["restored"] > 12)
+
     def faults(self):
         """The first backup begins late, so it takes many steps, during which logs are compacted and tiered."""
         cluster = self.cluster
         self.bucket.refused = "backup/"
         self._prepare()
         self.jobs = [LedgerJob(cluster, number) for number in range(2)]
-        self._pass(8)
+        self._pass(6)
         self.bucket.refused = None
-        self._kill_for(20)
-        self._pass(10)
+        self._kill_for(16)
+        self._pass(8)
         self._remove("remade")
         cluster.administrator.create("remade", 1)
-        self._pass(10)
+        self._pass(8)
         self._wait_saved()
         self._end_faults()
         cluster.administrator.move("both", 1, self.random.sample(sorted(cluster.nodes), 3))

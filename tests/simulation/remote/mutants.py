@@ -43,7 +43,7 @@ def _pack_without_aborts(entries, start, end, _aborted, *rest, pack=objects.pack
 
 
 TIERING_MUTANTS = {
-    "tiering: objects above the log start are deleted": _mutant("short", (TierLeader, "sweep", _sweep_up_to_the_disks)),
+    "tiering: objects above the log start are deleted": _mutant("kills", (TierLeader, "sweep", _sweep_up_to_the_disks)),
     "tiering: local retention is taken for retention": _mutant("short", (TierLeader, "expired_offset", _expire_all_uploaded)),
     "tiering: expired objects are left behind": _mutant("short", (leader, "parse_name", lambda _: None)),
     "tiering: a failed upload is committed": _mutant("short", (Store, "put", _put_without_checking)),
@@ -88,9 +88,9 @@ async def _renew_once(self, newest, force=False, renew=Ownership._renew):
 
 
 BACKUP_MUTANTS = {
-    "backup: commits go on during the cut": _mutant("faults", (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
-    "backup: decided commits are aborted": _mutant("faults", (cutting, "ClusterCut", _cut_without_commits)),
-    "backup: partitions are cut before the pause": _mutant("faults", (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
+    "backup: commits go on during the cut": _mutant("commits", (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
+    "backup: decided commits are aborted": _mutant("commits", (cutting, "ClusterCut", _cut_without_commits)),
+    "backup: partitions are cut before the pause": _mutant("commits", (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
     "backup: a manifest comes before its objects": _mutant(
         "faults", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
     ),
