@@ -2,7 +2,14 @@
 
 import pytest
 
+from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.move import Move
+
+
+@pytest.fixture(autouse=True)
+def _rare_collections():
+    with rare_collections():
+        yield
 
 
 @pytest.fixture

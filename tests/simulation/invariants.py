@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -407,18 +408,18 @@ class Invariants:
             *cluster.workload.invariants,
         ]
         self._leases = LeaseExcludesNewLeader(cluster)
-        self._marks: dict[tuple[int, GroupId], tuple[object, ...]] = {}
+        self._marks: defaultdict[int, dict[GroupId, tuple[object, ...]]] = defaultdict(dict)  # by node
 
     def after_event(self) -> None:
-        marks = self._marks
         for node in self.cluster.nodes.values():
             if not node.up:
                 continue
+            marks = self._marks[node.id]
             for group_id, group in node.groups.items():
                 core = group.core
                 mark = (core.term, core.role, core.commit_index, group.applied_index, group.serving, group.log.quarantined)
-                if marks.get((node.id, group_id)) != mark:
-                    marks[node.id, group_id] = mark
+                if marks.get(group_id) != mark:
+                    marks[group_id] = mark
                     for invariant in self.all:
                         invariant.look(node, group)
                     self.cluster.on_moved(node, group)

@@ -34,9 +34,9 @@ class Scheduler:
         return self._digest.hexdigest()
 
     def run_until(self, end_us: int) -> None:
-        while self._heap and self._heap[0][0] <= end_us:
-            time_us, _, callback = heapq.heappop(self._heap)
-            self.now_us = time_us
+        heap = self._heap
+        while heap and heap[0][0] <= end_us:
+            self.now_us, _, callback = heapq.heappop(heap)
             self.events += 1
             callback()
             if self.after_event is not None:

@@ -15,6 +15,8 @@ from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
 from wal.entry import META_GROUP
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("CHRONIK_SIM_LIMPING_SEEDS", "1"))
 HUNG, SLOW, WELL = -1, 200, 0
 STEP_US = 100_000
@@ -94,7 +96,7 @@ def playing(seed=2, nodes=3):
             process.clock.alive = False
 
 
-@pytest.mark.parametrize("fault", [pytest.param(HUNG, marks=pytest.mark.long), pytest.param(SLOW, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("fault", [pytest.param(HUNG, marks=pytest.mark.long), SLOW])
 def test_leaderships_leave_a_bad_disk_and_return_when_it_has_been_well(fault):
     with playing() as scene:
         node = scene.controller()
@@ -200,7 +202,6 @@ def test_a_controller_of_an_older_release_returns_nothing_to_a_slow_disk():
         assert not after[1] and scene.leaders() == after
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_disks_limp_one_at_a_time(seed):
     """The model: the node with the bad disk leads nothing, no other node begins to limp, and no producer waits for three seconds."""

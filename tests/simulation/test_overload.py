@@ -12,6 +12,8 @@ from tests.simulation.whole.cluster import WholeCluster
 from tests.simulation.whole.mistakes import Mistakes
 from wal.entry import META_GROUP
 
+pytestmark = pytest.mark.slow
+
 
 class Scene(Mistakes):
     """Three nodes with a topic and its producers. The invariants are checked after every event."""
@@ -117,19 +119,18 @@ def test_a_pause_of_all_nodes_costs_no_leader(scene):
     assert scene.terms("t") == [1, 1, 1]
 
 
-@pytest.mark.parametrize("fault", ["killed", "isolated"])
-def test_slow_nodes_replace_a_lost_leader(scene, fault):
+def test_slow_nodes_replace_a_killed_leader(scene):
     scene.starve()
     scene.sleep(20)
     leader, _ = scene.leaders()[scene.group]
-    leader.crash() if fault == "killed" else scene.isolate(leader)
+    leader.crash()
     assert scene.wait_replaced(leader) <= 60
     scene.write("t")
     scene.heal()
 
 
-@pytest.mark.parametrize("scene", [2, 3, 8], indirect=True)
-def test_slow_nodes_do_not_split_their_votes(scene):
+@pytest.mark.parametrize("scene", [2, pytest.param(3, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.long)], indirect=True)
+def test_slow_nodes_replace_an_isolated_leader_without_splitting_their_votes(scene):
     scene.starve()
     scene.sleep(20)
     leader, group = scene.leaders()[scene.group]
@@ -137,6 +138,8 @@ def test_slow_nodes_do_not_split_their_votes(scene):
     scene.isolate(leader)
     assert scene.wait_replaced(leader) <= 40
     assert max(node.groups[scene.group].term for node in scene.nodes) == term + 1
+    scene.write("t")
+    scene.heal()
 
 
 @pytest.mark.parametrize("restarts", [0, 1, 2])

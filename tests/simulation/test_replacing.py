@@ -114,6 +114,7 @@ def run(seed: int) -> Absence:
     return absence
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_replicas_are_rebuilt_although_more_nodes_are_killed(seed: int) -> None:

@@ -6,6 +6,7 @@ from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.operator import Operator
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_tasks_end_although_nodes_are_killed(seed: int) -> None:

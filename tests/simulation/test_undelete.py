@@ -6,6 +6,7 @@ from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.mistakes import Mistakes
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_a_topic_comes_back_with_every_record_although_another_one_had_its_name(seed: int) -> None:

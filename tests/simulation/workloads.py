@@ -17,6 +17,7 @@ from tests.simulation.cleaning.workload import KeyValues
 from tests.simulation.cluster import Cluster
 from tests.simulation.consumers import Consuming
 from tests.simulation.coordinating import Coordinating
+from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.remote.backup import Backup
@@ -69,7 +70,7 @@ def run_seed(seed: int, workload: str = "replication", **options: Any) -> Result
     disabled = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        with strict_coordinators():
+        with strict_coordinators(), rare_collections():
             simulation = WORKLOADS[workload](seed, **options)
             simulation.run()
     except Exception as error:

@@ -34,44 +34,42 @@ class NodeInvariants(Invariants):
     def __init__(self, cluster: Any) -> None:
         super().__init__(cluster)
         self.committed.entries = defaultdict(list)
-        self._looked: dict[tuple[int, GroupId], tuple[RaftGroup, tuple[object, ...]]] = {}
+        self._looked: defaultdict[int, dict[GroupId, tuple[Any, ...]]] = defaultdict(dict)  # by node: (group, its state at the last look)
 
     def after_event(self) -> None:
         touched = self.cluster.touched
-        if not touched:
-            return
-        for node_id in sorted(touched & self.cluster.nodes.keys()):  # without removed ones
-            self._look(self.cluster.nodes[node_id])
-        touched.clear()
+        while touched:
+            node = self.cluster.nodes.get(touched.pop())
+            if node is not None and node.up:  # None: it was removed
+                self._look(node)
 
     def on_crash(self, node: Any) -> None:
         super().on_crash(node)
-        for group_id in self._seen_on(node):
+        for group_id in list(self._looked[node.id]):
             self._forget(node, group_id)
-
-    def _seen_on(self, node: Any) -> list[GroupId]:
-        return [group_id for seen_on, group_id in self._looked if seen_on == node.id]
 
     def _forget(self, node: Any, group_id: GroupId) -> RaftGroup:
         """The process has ended or deleted its replica. A replica that is opened there later is a new one."""
         self.on_rebuilt(node, group_id)
-        return self._looked.pop((node.id, group_id))[0]
+        return self._looked[node.id].pop(group_id)[0]
 
     def _look(self, node: Any) -> None:
-        for group_id in self._seen_on(node):
-            if node.up and group_id not in node.groups:
+        groups = node.groups
+        looked = self._looked[node.id]
+        if not looked.keys() <= groups.keys():
+            for group_id in sorted(looked.keys() - groups.keys()):
                 self.durability.on_closed(node, self._forget(node, group_id), group_id[:16] in node.image.deleting)
-        for group_id, group in node.groups.items():
+        for group_id, group in groups.items():
             if group.serving:
                 self._leases.look(node, group)
             core = group.core
-            mark = (core.term, core.role, core.commit_index, group.applied_index, group.serving, group.log.quarantined)
-            before = self._looked.get((node.id, group_id))
-            if before is not None and before[0] is group and before[1] == mark:
+            mark = (group, core.term, core.role, core.commit_index, group.applied_index, group.serving, group.log.quarantined)
+            before = looked.get(group_id)
+            if before == mark:
                 continue
             if before is not None and before[0] is not group:
                 self.on_rebuilt(node, group_id)
-            self._looked[node.id, group_id] = (group, mark)
+            looked[group_id] = mark
             self.cluster.counts["throttled"] += bool(group.throttled)
             for invariant in self.all:
                 invariant.look(node, group)

@@ -142,7 +142,7 @@ class Process:
 
     @property
     def groups(self) -> Mapping[GroupId, RaftGroup]:
-        return self.member.driver.groups if self.up else {}
+        return self.node.progress.member.driver.groups if self.up else {}
 
     @property
     def partitions(self) -> Mapping[GroupId, Any]:
