@@ -197,20 +197,20 @@ def _marker_confirmed_before_the_commit() -> list[Patch]:
 
 
 COORDINATOR_MUTANTS = {
-    "transactions: reply before the commit": Mutant(_reply_before_the_commit),
-    "transactions: no epoch bump at the end of a transaction": Mutant(_no_epoch_bump),
-    "transactions: marker lost at failover": Mutant(_marker_lost_at_failover),
+    "coordinators: a transaction's reply comes before its commit": Mutant(_reply_before_the_commit),
+    "transactions: no epoch bump at the end of a transaction": Mutant(_no_epoch_bump, "ReadCommitted"),
+    "transactions: marker lost at failover": Mutant(_marker_lost_at_failover, "NoProgress: .* tellers", seed=1),
     "transactions: fencing by epoch skipped": Mutant(_no_fencing_by_epoch),
     "transactions: verification skipped": Mutant(_not_verified),
     "transactions: verification outlives the marker": Mutant(_verification_outlives_the_marker),
     "transactions: overtaken markers count": Mutant(_overtaken_markers_count),
     "transactions: marker confirmed before its commit": Mutant(_marker_confirmed_before_the_commit),
     "transactions: fenced while the markers of the one before are written": Mutant(_fenced_while_markers_are_written),
-    "transactions: open transactions are stable": Mutant(_open_transactions_are_stable),
-    "transactions: aborted ones are not named to readers": Mutant(_aborted_transactions_are_not_named),
-    "groups: reply before the commit": Mutant(_group_answers_before_the_commit),
-    "groups: a fetch overtakes the commits before it": Mutant(_fetch_overtakes_commits),
-    "groups: commit accepted from an old generation": Mutant(_old_generation_commits),
+    "transactions: open transactions are stable": Mutant(_open_transactions_are_stable, "StableOffset"),
+    "transactions: aborted ones are not named to readers": Mutant(_aborted_transactions_are_not_named, "ReadCommitted"),
+    "coordinators: a group's reply comes before its commit": Mutant(_group_answers_before_the_commit, "OneOwner|GroupOffsets", seed=3),
+    "groups: a fetch overtakes the commits before it": Mutant(_fetch_overtakes_commits, "GroupOffsets"),
+    "groups: commit accepted from an old generation": Mutant(_old_generation_commits, "NoOldGeneration"),
     "groups: offsets of a transaction show before its commit": Mutant(_offsets_show_before_the_commit),
     "groups: require_stable ignored": Mutant(_offsets_of_an_open_transaction_are_told),
 }

@@ -316,8 +316,8 @@ def _start_of_a_later_segment_sent() -> list[Patch]:
 
 
 REPLICATION_MUTANTS = {
-    "replication: vote before fsync": Mutant(_vote_before_fsync),
-    "replication: leader counts itself before its fsync": Mutant(_own_entries_before_fsync),
+    "replication: vote before fsync": Mutant(_vote_before_fsync, "PromisesAreDurable"),
+    "replication: leader counts itself before its fsync": Mutant(_own_entries_before_fsync, "CommittedIsFlushedOnQuorum"),
     "replication: append acknowledged before fsync": Mutant(_append_acknowledged_before_fsync),
     "replication: old term committed by counting": Mutant(_old_term_committed_by_counting),
     "replication: truncate on an equal entry": Mutant(_truncate_on_an_equal_entry),
@@ -331,12 +331,14 @@ REPLICATION_MUTANTS = {
     "log: a truncated index counts as flushed": Mutant(_truncated_index_counts_as_flushed),
     "replication: match index kept over a restart": Mutant(_match_kept_over_a_restart),
     "replication: serving before the no-op is applied": Mutant(_serving_before_the_no_op),
-    "replication: acknowledged when the leader has flushed": Mutant(_acknowledged_when_the_leader_has_flushed),
+    "replication: acknowledged when the leader has flushed": Mutant(
+        _acknowledged_when_the_leader_has_flushed, "StaleRead|LostWrite|OffsetMoved|AcknowledgedTwice"
+    ),
     "replication: repeated batch answered before its original is committed": Mutant(_repeated_batch_answered_before_commit),
-    "replication: duplicates are appended": Mutant(_duplicates_are_appended),
+    "replication: duplicates are appended": Mutant(_duplicates_are_appended, "Duplicate", seed=1),
     "replication: lease not looked at": Mutant(_lease_not_looked_at, options={"only_fault": "stop_leader"}),
-    "log: flush without fsync": Mutant(_flush_without_fsync),
-    "log: checkpoint before its segments are fsynced": Mutant(_checkpoint_before_segments_are_synced),
+    "log: flush without fsync": Mutant(_flush_without_fsync, "DamageInvented|FlushedSurvives|HardStateSurvives"),
+    "log: checkpoint before its segments are fsynced": Mutant(_checkpoint_before_segments_are_synced, "DamageInvented|FlushedSurvives"),
     "log: a stale journal frame of an earlier lap is taken for a new one": Mutant(_frame_of_an_earlier_lap),
     "log: payloads not checked in recovery": Mutant(_payloads_not_checked_in_recovery),
     "log: what recovery accepted is not sealed": Mutant(_recovered_journal_not_sealed, options={"only_fault": "damage_after_recovery"}),
@@ -344,10 +346,10 @@ REPLICATION_MUTANTS = {
         _terms_below_the_checkpoint_not_compared, options={"only_fault": "damage_replacement"}
     ),
     "log: a read that failed is damage": Mutant(_failed_read_is_damage),
-    "log: journal files used again without a checkpoint": Mutant(_journal_reused_before_the_checkpoint),
-    "write-once: a reference before the fsync of its entry": Mutant(_early_pieces_not_fsynced),
+    "log: journal files used again without a checkpoint": Mutant(_journal_reused_before_the_checkpoint, "DamageInvented|FlushedSurvives", seed=1),
+    "write-once: a reference before the fsync of its entry": Mutant(_early_pieces_not_fsynced, "DamageInvented|FlushedSurvives", seed=7),
     "write-once: early pieces cut off without filling their slots": Mutant(_early_pieces_cut_without_filling_slots),
-    "write-once: slots not filled in recovery": Mutant(_slots_not_filled_in_recovery),
+    "write-once: slots not filled in recovery": Mutant(_slots_not_filled_in_recovery, "DamageInvented|FlushedSurvives"),
     "replication: a deposed leader serves until the next turn": Mutant(_deposed_leader_serves_until_the_next_turn),
     "log: a log start is installed without its state": Mutant(start_installed_without_state),
     "log: an installed state is lost by a crash": Mutant(_installed_state_lost_by_a_crash),

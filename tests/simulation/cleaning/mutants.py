@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+from broker.partition import retention
 from broker.partition.appending import Appender
 from broker.partition.cleaning import scope
 from broker.partition.cleaning.cleaner import LogCleaner
@@ -24,6 +26,17 @@ def _deleted_above_the_high_watermark() -> list[Patch]:
             appender._log_start_wanted = appender.end_offset
 
     return [(Appender, "advance_log_start", advance)]
+
+
+def _retention_counts(**shorter: int) -> list[Patch]:
+    """Each limit that is set has this value instead."""
+    original = retention.expired
+
+    def expired(segments: Any, log_start_offset: int, high_watermark: int, config: Any, *others: Any) -> Any:
+        limits = {name: min(value, getattr(config, name)) for name, value in shorter.items()}
+        return original(segments, log_start_offset, high_watermark, replace(config, **limits), *others)
+
+    return [(retention, "expired", expired)]
 
 
 def _tombstone_goes_before_its_time() -> list[Patch]:
@@ -62,13 +75,15 @@ def start_installed_without_state() -> list[Patch]:
 
 
 CLEANING_MUTANTS = {
-    "cleaning: records above the high watermark are deleted": Mutant(_deleted_above_the_high_watermark),
-    "cleaning: a tombstone goes before delete.retention.ms": Mutant(_tombstone_goes_before_its_time),
-    "cleaning: a tombstone goes before all replicas agree": Mutant(_tombstone_goes_without_agreement),
-    "cleaning: a replica that may return is not waited for": Mutant(_removed_replica_is_not_waited_for),
-    "cleaning: a producer's last sequence is forgotten": Mutant(lambda: _planned(producers={})),
-    "cleaning: aborted records replace committed ones": Mutant(lambda: _planned(aborted=())),
-    "cleaning: open transactions are compacted": Mutant(_open_transactions_are_compacted),
-    "cleaning: a start is installed without its state": Mutant(start_installed_without_state),
-    "cleaning: a new segment is used before its fsync": Mutant(lambda: [(RewriteJob, "_sync", lambda job, made: None)]),
+    "retention: records go before retention.ms": Mutant(lambda: _retention_counts(retention_ms=0), "DeletedTooMuch"),
+    "retention: less than retention.bytes is kept": Mutant(lambda: _retention_counts(retention_bytes=0), "DeletedTooMuch"),
+    "retention: records above the high watermark are deleted": Mutant(_deleted_above_the_high_watermark),
+    "compaction: a tombstone goes before delete.retention.ms": Mutant(_tombstone_goes_before_its_time),
+    "compaction: a tombstone goes before all replicas agree": Mutant(_tombstone_goes_without_agreement),
+    "compaction: a replica that may return is not waited for": Mutant(_removed_replica_is_not_waited_for),
+    "compaction: a producer's last sequence is forgotten": Mutant(lambda: _planned(producers={})),
+    "compaction: aborted records replace committed ones": Mutant(lambda: _planned(aborted=()), "NewestValueLost"),
+    "compaction: open transactions are compacted": Mutant(_open_transactions_are_compacted, "NewestValueLost"),
+    "retention: a start is installed without its state": Mutant(start_installed_without_state),
+    "compaction: a new segment is used before its fsync": Mutant(lambda: [(RewriteJob, "_sync", lambda job, made: None)]),
 }

@@ -68,12 +68,12 @@ def _forced_promotion_aborts_nothing() -> list[Patch]:
 
 
 MIRROR_MUTANTS = {
-    "mirrors: the batches after a gap in the offsets are skipped": Mutant(_first_batch_after_a_gap_is_skipped),
-    "mirrors: a log start inside a batch is not followed": Mutant(_log_start_not_followed),
-    "mirrors: a group's offset is not limited to the end of the copy": Mutant(_group_offsets_not_limited),
-    "mirrors: complete although records are missing": Mutant(_complete_without_the_records),
-    "mirrors: promoted while the copy is behind": Mutant(_promoted_while_behind),
-    "mirrors: promoted while a transaction is open": Mutant(_promoted_with_an_open_transaction),
+    "mirrors: the batches after a gap in the offsets are skipped": Mutant(_first_batch_after_a_gap_is_skipped, "CopyDiffers"),
+    "mirrors: the source's log start is not followed": Mutant(_log_start_not_followed, "StartDiffers"),
+    "mirrors: a group's offset is not limited to the end of the copy": Mutant(_group_offsets_not_limited, "GroupAheadOfCopy"),
+    "mirrors: complete although records are missing": Mutant(_complete_without_the_records, "CompleteTooEarly"),
+    "mirrors: promoted while the copy is behind": Mutant(_promoted_while_behind, "PromotedWhileBehind"),
+    "mirrors: promoted while a transaction is open": Mutant(_promoted_with_an_open_transaction, "PromotedWithOpenTransaction"),
     "mirrors: a forced promotion commits open transactions": Mutant(_forced_promotion_commits, seed=1),
-    "mirrors: a forced promotion leaves transactions open": Mutant(_forced_promotion_aborts_nothing, seed=1),
+    "mirrors: a forced promotion leaves transactions open": Mutant(_forced_promotion_aborts_nothing, "TransactionWithoutEnd", seed=1),
 }

@@ -94,12 +94,13 @@ class Mirroring(Move):
     # Steps
 
     def _begin(self):
-        """The log start of one partition lies inside its first batch."""
+        """The log start of one partition lies inside its first batch, and moves when that is copied."""
         log = self.source.logs[1]
         self.write(log, 5)
         log.start += 2
         self.create()
         self.wait_for_copy()
+        log.start += 1
         self._keep_producing()
         self.events.start()
 
@@ -126,9 +127,8 @@ class Mirroring(Move):
             self.write(log, self.random.choice((1, 3, 8)), chance < 0.6, self.random.choice(GAPS))
         self.scheduler.trace(f"source {log.end} {log.committed}")
 
-    def _write_backlog(self):
+    def _write_backlog(self, log):
         """More than the copy fetches in a second or two."""
-        log = self.random.choice(self.source.logs)
         for _ in range(40):
             self.write(log, 8)
 
@@ -161,8 +161,8 @@ class Mirroring(Move):
         self.wait(self._refuses_open_transaction)
         self.end_transaction(late)
         self.wait_for_copy()
-        self._write_backlog()
         for log in logs:
+            self._write_backlog(log)
             log.committed = self.random.randint(log.start, log.end)
         self._kill_the_first_to_seal()
         self.wait(lambda: self.promote().get("promoted"))
@@ -193,6 +193,7 @@ class Mirroring(Move):
 
     def _kill_the_first_to_seal(self):
         if sealing := self._sealing():
+            self._check_sealed(sealing[0])
             self.counts["killed_while_promoting"] += 1
             self.scheduler.at(self.random.randrange(1, 600_000), partial(self.events._kill, sealing[0]))
         else:
@@ -209,11 +210,19 @@ class Mirroring(Move):
     def _check_completeness(self):
         """`mirror status` may call the copy complete only when it has all that the source had before the question."""
         self.wait_for_copy()
-        self._write_backlog()
+        self._write_backlog(self.random.choice(self.source.logs))
         self.wait(lambda: self.ask("checked_status", "old", "").get("complete"))
         for number, log in enumerate(self.source.logs):
             if self.copied.ends[number] < log.end:
                 raise Broken(f"CompleteTooEarly: partition {number} ends at {self.copied.ends[number]}, the source at {log.end}")
+
+    def _check_sealed(self, process):
+        """Only a forced promotion may end the copy before the end of the source."""
+        for partition in filter(None, map(process.partitions.get, self.groups)):
+            state = partition.copy_state
+            log = self.source.logs[partition.index]
+            if state.phase and state.sealed_offset != log.end and not self.force:
+                raise Broken(f"PromotedWhileBehind: a partition was sealed at {state.sealed_offset}, the source ends at {log.end}")
 
     def _check_partition(self, number):
         *copied, new = self.batches(number)

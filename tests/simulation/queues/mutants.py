@@ -28,7 +28,7 @@ def _locks_end_early():
 
 
 QUEUE_MUTANTS = {
-    "queues: an acknowledgement is confirmed before it is written": Mutant(_confirmed_without_a_write),
+    "queues: an acknowledgement is confirmed before it is written": Mutant(_confirmed_without_a_write, "DeliveredAfterAcknowledgement"),
     "queues: unfinished records are not stored": Mutant(_holes_count_as_finished),
-    "queues: locks end early": Mutant(_locks_end_early),
+    "queues: locks end early": Mutant(_locks_end_early, "LockedTwice"),
 }

@@ -26,6 +26,8 @@ def _dead_replica_counts_as_caught_up() -> list[Patch]:
 
 
 NODE_MUTANTS = {
-    "nodes: replicas are made from metadata that may be old": Mutant(_replicas_from_old_metadata),
-    "nodes: a dead replica counts as caught up": Mutant(_dead_replica_counts_as_caught_up),
+    "moves: replicas are made from metadata that may be old": Mutant(
+        _replicas_from_old_metadata, "replicas too many|LostWrite|FlushedSurvives|Quorum", seed=3
+    ),
+    "moves: a dead replica counts as caught up": Mutant(_dead_replica_counts_as_caught_up),
 }
