@@ -1,4 +1,4 @@
-"""Compiled and interpreted code behave alike: the same seed leads to the same events in the same order."""
+"""A seed leads to the same events in the same order: in another process, with another hash seed, compiled or interpreted."""
 
 from __future__ import annotations
 
@@ -9,31 +9,39 @@ from pathlib import Path
 
 import pytest
 
+from broker.version import running
 from chronik._packages import VARIABLE
+from tests.simulation.workloads import WORKLOADS, run_seed
 
 PROGRAM = """
 import sys
-from tests.simulation.workloads import WORKLOADS, run_seed
 from broker.version import running
-print(running(), file=sys.stderr)
-for workload in WORKLOADS:
-    for seed in map(int, sys.argv[1:2] if workload == "queues" else sys.argv[1:]):
-        result = run_seed(seed, workload)
-        print(seed, result.fingerprint, result.events, sorted(result.counts.items()))
+from tests.simulation.workloads import run_seed
+result = run_seed(int(sys.argv[1]), sys.argv[2])
+print(running(), result.fingerprint, result.events, sorted(result.counts.items()))
 """
-SEEDS = ("7", "17", "27")
+SEED = 4
 ROOT = Path(__file__).parents[2]
 
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # may have to wait for the compiler
 
-@pytest.mark.timeout(900)  # may have to wait for the compiler
+
+def check_the_same_trace(seed: int, workload: str, modules: str) -> None:
+    environment = os.environ | {VARIABLE: str(int(modules == "compiled")), "PYTHONHASHSEED": "random"}
+    command = [sys.executable, "-c", PROGRAM, str(seed), workload]
+    done = subprocess.run(command, env=environment, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    result = run_seed(seed, workload)
+    assert done.stdout.strip() == f"{modules} {result.fingerprint} {result.events} {sorted(result.counts.items())}"
+
+
+def test_same_seed_same_trace_in_every_process() -> None:
+    """Nothing may depend on the order of a set or on an address. This test needs no compiler."""
+    check_the_same_trace(SEED, "replication", "interpreted")
+
+
 @pytest.mark.usefixtures("wheel")
-def test_same_seed_same_trace_compiled_and_interpreted() -> None:
-    traces = []
-    for value, what in (("0", "interpreted"), ("1", "compiled")):
-        command = [sys.executable, "-c", PROGRAM, *SEEDS]
-        done = subprocess.run(command, env={**os.environ, VARIABLE: value}, cwd=ROOT, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
-        assert done.stderr.strip() == what
-        traces.append(done.stdout.splitlines())
-    assert len(traces[0]) >= 2 * len(SEEDS)
-    assert traces[0] == traces[1]
+@pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.parametrize("seed", [SEED, pytest.param(17, marks=pytest.mark.long), pytest.param(27, marks=pytest.mark.long)])
+def test_same_seed_same_trace_compiled_and_interpreted(seed: int, workload: str) -> None:
+    check_the_same_trace(seed, workload, "compiled" if running() == "interpreted" else "interpreted")

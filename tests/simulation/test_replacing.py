@@ -1,6 +1,6 @@
 """A node stays away in the simulator: its replicas are rebuilt on the others, which are killed and cut off meanwhile. Later it returns.
 
-`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1). A failure names its seed: `run(seed)` shows it again.
+`CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1).
 """
 
 from __future__ import annotations

@@ -7,9 +7,8 @@ from tests.simulation.effects import EFFECTS
 from tests.simulation.regressions import REGRESSIONS
 from tests.simulation.workloads import run_seed
 
-QUICK = {"replication": 0, "coordinators": 0, "consumers": 0, "streams": 0, "cleaning": 0, "cluster": 0, "queues": 0, "mirrors": 0}
+QUICK = {"replication": 4, "coordinators": 3, "consumers": 3, "streams": 2, "cleaning": 1, "cluster": 4, "queues": 2, "mirrors": 1}
 """A short seed of each workload."""
-FIRST = {"replication": 1_015, "coordinators": 5_000, "consumers": 1, "streams": 1, "cleaning": 1, "cluster": 4, "queues": 3, "mirrors": 1}
 SEEDS_MAX = 100
 
 
@@ -23,14 +22,14 @@ def test_a_short_seed(workload, seed):
 @pytest.mark.parametrize("workload", EFFECTS)
 def test_seeds_pass_until_every_fault_and_effect_has_happened(workload):
     missing = set(EFFECTS[workload].split())
-    for seed in range(FIRST[workload], FIRST[workload] + SEEDS_MAX):
+    for seed in range(SEEDS_MAX):
         missing -= set(+run_seed(seed, workload).counts)
         if not missing:
             break
     assert not missing, f"never happened in {SEEDS_MAX} seeds"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("workload", "seed"), [(workload, seed) for workload, seeds in REGRESSIONS.items() for seed in seeds])
 def test_a_seed_that_has_found_a_bug(workload, seed):
     run_seed(seed, workload)

@@ -76,7 +76,7 @@ def start_installed_without_state() -> list[Patch]:
 
 CLEANING_MUTANTS = {
     "retention: records go before retention.ms": Mutant(lambda: _retention_counts(retention_ms=0), "DeletedTooMuch"),
-    "retention: less than retention.bytes is kept": Mutant(lambda: _retention_counts(retention_bytes=0), "DeletedTooMuch"),
+    "retention: less than retention.bytes is kept": Mutant(lambda: _retention_counts(retention_bytes=0), "DeletedTooMuch", seed=4),
     "retention: records above the high watermark are deleted": Mutant(_deleted_above_the_high_watermark),
     "compaction: a tombstone goes before delete.retention.ms": Mutant(_tombstone_goes_before_its_time),
     "compaction: a tombstone goes before all replicas agree": Mutant(_tombstone_goes_without_agreement),
