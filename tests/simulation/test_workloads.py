@@ -7,14 +7,25 @@ from tests.simulation.effects import EFFECTS
 from tests.simulation.regressions import REGRESSIONS
 from tests.simulation.workloads import run_seed
 
-QUICK = {"replication": 4, "coordinators": 3, "consumers": 3, "streams": 2, "cleaning": 1, "cluster": 4, "queues": 2, "mirrors": 1}
-"""A short seed of each workload."""
+SHORT = {"nodes": 3, "event_seconds": 8}
+QUICK = {
+    "replication": (4, {}),
+    "coordinators": (3, {}),
+    "consumers": (3, {}),
+    "streams": (2, {}),
+    "cleaning": (1, {}),
+    "cluster": (4, SHORT),
+    "queues": (4, SHORT),
+    "mirrors": (1, {}),
+}
+"""A short seed of each workload, and its options."""
 SEEDS_MAX = 100
 
 
-@pytest.mark.parametrize(("workload", "seed"), QUICK.items())
-def test_a_short_seed(workload, seed):
-    run_seed(seed, workload)
+@pytest.mark.parametrize("workload", QUICK)
+def test_a_short_seed(workload):
+    seed, options = QUICK[workload]
+    run_seed(seed, workload, **options)
 
 
 @pytest.mark.slow

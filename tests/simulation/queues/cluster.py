@@ -30,8 +30,8 @@ GROUP = {
 class QueueCluster(WholeCluster):
     """`coordinator`: the partition of the group, once it has its settings."""
 
-    def __init__(self, seed):
-        super().__init__(seed)
+    def __init__(self, seed, **options):
+        super().__init__(seed, **options)
         self.pace_us = min(self.pace_us, 200_000)
         self.coordinator, self.healing, self.deliveries = None, False, []
         for process in self.nodes.values():

@@ -78,9 +78,10 @@ class NodeInvariants(Invariants):
 class WholeCluster:
     """Owns the nodes, the clients, and what the checks remember about them. `late`: a node that joins in the middle of the run, 0 = none."""
 
-    def __init__(self, seed: int, nodes: int = 0) -> None:
-        """`nodes` 0: the seed decides."""
+    def __init__(self, seed: int, nodes: int = 0, event_seconds: int = 25) -> None:
+        """`nodes` 0: the seed decides. `event_seconds`: simulated time with faults in `run`."""
         self.seed = seed
+        self.event_seconds = event_seconds
         self.scheduler = Scheduler(seed)
         self.random: Random = self.scheduler.random
         self.counts: Counter[str] = Counter()
@@ -101,7 +102,7 @@ class WholeCluster:
         self.pace_us = self.random.choice((50_000, 400_000, 1_000_000))  # slow disks leave old checkpoints
         self._producers = 0
 
-    def run(self, event_seconds: float = 25.0) -> None:
+    def run(self) -> None:
         """Run everything. Raises Broken."""
         scheduler = self.scheduler
         scheduler.after_event = self.invariants.after_event
@@ -120,7 +121,7 @@ class WholeCluster:
             if self.seed % 8 in (0, 1, 2, 6):
                 disks.start()
             events.start()
-            scheduler.run_until(int(event_seconds * SECOND_US))
+            scheduler.run_until(self.event_seconds * SECOND_US)
             disks.heal()
             events.heal()
             self._heal()
