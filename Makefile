@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 help:
 	@awk '/^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "%-14s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
 
-$(STAMP): WANTED := -e '.[dev]'
+$(STAMP): WANTED := --no-compile -e '.[dev]'
 $(STAMP)-cluster: WANTED := -e . kafka-python
 $(STAMP) $(STAMP)-cluster: pyproject.toml constraints.txt
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is needed; set PYTHON=python3.11" if sys.version_info < (3, 11) else 0)'

@@ -18,6 +18,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a 
 SLOW = (
     "integration/test_transactions.py",
     "integration/test_chaos.py",
+    "integration/test_scaling.py",
     "integration/test_programs.py",
     "integration/test_console.py",
     "integration/test_compaction.py",

@@ -164,6 +164,7 @@ class ProcessCluster:
         faulty_disks: bool = False,
         first_id: int = 1,
         host_of: Callable[[int], str] = lambda node: LOOPBACK,
+        forked: bool = True,
     ) -> None:
         ports = free_ports(3 * nodes)
         defaults = {
@@ -178,6 +179,7 @@ class ProcessCluster:
         }
         for node in self.nodes.values():
             node.host = host_of(node.node)
+            node.forked = forked
         if faulty_disks:
             for node in self.nodes.values():
                 node.directory.mkdir(parents=True, exist_ok=True)

@@ -12,6 +12,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
@@ -145,3 +146,25 @@ def read_all(machine: Machine, topic: str, count: int) -> list[int]:
             values.append(int(message.value()))
     consumer.close()
     return values
+
+
+def as_cluster(machine: Machine) -> Any:
+    """The parts of a `ProcessCluster` that clients need."""
+    nodes = {number: SimpleNamespace(node=number, running=True, kafka=machine.kafka + 100 + 3 * number) for number in range(machine.count)}
+    return SimpleNamespace(bootstrap=machine.bootstrap, nodes=nodes)
+
+
+def stats(machine: Machine) -> Any:
+    return json.loads(machine.get("/stats")[1])
+
+
+def change(machine: Machine, path: str, **content: int) -> Any:
+    """Returns the state of the cluster after the change."""
+    assert machine.get(path, content)[0] == 202
+    wait_until(f"the end of {path} {content}", lambda: not stats(machine)["cluster"]["change"], 600)
+    return stats(machine)["cluster"]
+
+
+def holders(machine: Machine, topic: str) -> int:
+    partitions = json.loads(machine.get("/admin/cluster/partitions", port=machine.kafka + 2)[1])
+    return len({node for one in partitions if one["topic"] == topic for node in one["replicas"]})

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import re
-import resource
 import socket
 import struct
-import subprocess
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -186,13 +182,11 @@ def test_a_request_for_a_hundred_thousand_partitions(single: ProcessCluster) -> 
     assert metric(node, 'chronik_raft_term{partition="__meta"}') == term
 
 
-def test_a_flood_of_connections_leaves_descriptors_for_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    limit = partial(resource.setrlimit, resource.RLIMIT_NOFILE, (400, 400))
-    started: Callable[..., Any] = subprocess.Popen
-    monkeypatch.setattr(subprocess, "Popen", partial(started, preexec_fn=limit))
-    environment = {"CHRONIK_CLUSTER_STORAGE_WAL_SEGMENT_SIZE": str(MIB)}
-    with ProcessCluster(tmp_path, 1, environment) as cluster:
-        node = cluster.nodes[1]
+def test_a_flood_of_connections_leaves_descriptors_for_the_log(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, 1, {"CHRONIK_CLUSTER_STORAGE_WAL_SEGMENT_SIZE": str(MIB)})
+    node = cluster.nodes[1]
+    node.program = ["sh", "-c", 'ulimit -n 400 && exec "$@"', "sh", *node.program]
+    with cluster:
         make_topic(cluster, "events", 64, 1)
         with Wire(node.kafka, 30.0) as wire:
             clients = []

@@ -24,7 +24,7 @@ from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
-    with ProcessCluster(tmp_path_factory.mktemp("cluster")) as running:
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), forked=False) as running:
         yield running
         assert running.surprises() == []
 

@@ -13,7 +13,7 @@ from tests.integration.support import make_topic, produce, producer_of
 from tests.processes import ProcessCluster, wait_until
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("restarted", "seeds", "reason"),

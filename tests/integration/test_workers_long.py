@@ -1,4 +1,4 @@
-"""Workers under load: restarts, scaling, a hang, a thousand WebSocket clients, the supervisor's CPU use. `-s` shows the figures."""
+"""Workers under load: automatic scaling, a hang, a thousand WebSocket clients, the supervisor's CPU use. `-s` shows the figures."""
 
 from __future__ import annotations
 
@@ -9,8 +9,6 @@ import random
 import signal
 import time
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import psutil
 import pytest
@@ -20,53 +18,12 @@ from websockets.exceptions import WebSocketException
 
 from broker.io.machine import raise_descriptor_limit
 from tests.integration.load import Load
-from tests.integration.machine import Machine, running
+from tests.integration.machine import Machine, as_cluster, running, stats
 from tests.integration.support import QUIET, make_topic
 from tests.processes import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 CLIENTS, KILLS, PARTITIONS = 1000, 6, 2
-
-
-def as_cluster(machine: Machine) -> Any:
-    """The parts of a `ProcessCluster` that clients need."""
-    nodes = {number: SimpleNamespace(node=number, running=True, kafka=machine.kafka + 100 + 3 * number) for number in range(machine.count)}
-    return SimpleNamespace(bootstrap=machine.bootstrap, nodes=nodes)
-
-
-def stats(machine: Machine) -> Any:
-    return json.loads(machine.get("/stats")[1])
-
-
-def change(machine: Machine, path: str, **content: int) -> Any:
-    """Returns the state of the cluster after the change."""
-    assert machine.get(path, content)[0] == 202
-    wait_until(f"the end of {path} {content}", lambda: not stats(machine)["cluster"]["change"], 600)
-    return stats(machine)["cluster"]
-
-
-def holders(machine: Machine, topic: str) -> int:
-    partitions = json.loads(machine.get("/admin/cluster/partitions", port=machine.kafka + 2)[1])
-    return len({node for one in partitions if one["topic"] == topic for node in one["replicas"]})
-
-
-@pytest.mark.parametrize(("count", "steps"), [(2, (4, 2, 4, 2)), (3, ())])
-def test_rolling_restart_and_scaling_fail_no_send_and_lose_and_repeat_nothing(tmp_path: Path, count: int, steps: tuple[int, ...]) -> None:
-    with running(Machine(tmp_path, count)) as machine:
-        with Load(as_cluster(machine), replicas=count) as load:
-            before = machine.pids()
-            load.repeats_commits = count < 3  # one of two replicas is no majority
-            assert change(machine, "/restart")["lastError"] is None and not machine.pids() & before
-            load.wait_progress()
-            load.repeats_commits = False
-            for number in steps:
-                load.wait_progress()
-                found = change(machine, "/scale", workers=number)
-                assert (found["numWorkers"], found["lastError"], holders(machine, "sent")) == (number, None, number)
-            found = change(machine, "/scale", workers=count - 1)
-            assert (found["numWorkers"], found["lastError"]["code"]) == (count, "too_few_nodes")
-        assert load.problems() == [] and "Traceback" not in machine.log.read_text()
-        print(f"\n{count} workers: {len(load.sent)} sent, {len(load.committed)} in transactions, longest pause {load.longest_pause_s():.1f} s")
 
 
 def test_slow_responses_add_a_worker_and_quiet_removes_it(tmp_path: Path) -> None:

@@ -1,7 +1,8 @@
-"""docs/reference/contract.md names tests that exist."""
+"""docs/reference/contract.md names tests that exist, and CI runs them."""
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -12,8 +13,17 @@ PAGE = (ROOT / "docs" / "reference" / "contract.md").read_text()
 TESTS = sorted(set(re.findall(r"`([\w/]+)::(\w*)`", PAGE)))
 
 
+def is_long(marks: ast.expr) -> bool:
+    """Whether all cases are marked. Further cases of a test, such as more seeds, may be long."""
+    return any(ast.unparse(mark) == "pytest.mark.long" for mark in getattr(marks, "elts", [marks]))
+
+
 @pytest.mark.parametrize(("module", "words"), TESTS)
-def test_the_named_test_exists(module: str, words: str) -> None:
+def test_the_named_tests_exist_and_run_in_ci(module: str, words: str) -> None:
     folder, _, name = module.rpartition("/")
-    path = ROOT / "tests" / (folder or "integration") / f"test_{name}.py"
-    assert re.search(rf"^ *(?:async )?def test_\w*{words}\w*\(", path.read_text(), re.MULTILINE)
+    tree = ast.parse((ROOT / "tests" / (folder or "integration") / f"test_{name}.py").read_text())
+    functions = [one for one in ast.walk(tree) if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef)]
+    named = [one for one in functions if re.fullmatch(rf"test_\w*{words}\w*", one.name)]
+    of_file = [one.value for one in tree.body if isinstance(one, ast.Assign) and ast.unparse(one.targets[0]) == "pytestmark"]
+    assert named
+    assert [one.name for one in named if any(map(is_long, [*of_file, *one.decorator_list]))] == []
