@@ -3,7 +3,6 @@
 `CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1).
 """
 
-import asyncio
 from itertools import count
 
 import pytest
@@ -136,16 +135,12 @@ class Moved:
 
 
 @pytest.fixture
-def moved(begin, monkeypatch):
-    async def at_once(function, *arguments):
-        return function(*arguments)
-
+def moved(begin):
     def moved(seed=2, nodes=1, force=False, **settings):
         move = begin(seed, nodes, (0, 0), {"log.cleaner.backoff.ms": "1000"})
         move.source.settings.update({name.replace("_", "."): value for name, value in settings.items()})
         return Moved(move, force)
 
-    monkeypatch.setattr(asyncio, "to_thread", at_once)
     return moved
 
 

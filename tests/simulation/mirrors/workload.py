@@ -79,6 +79,7 @@ class Mirroring(Move):
             self._begin()
             self._follow_the_source()
             self._check_completeness()
+            self._kill_the_first_to_seal()
             if self.force:
                 self._promote_by_force()
             else:
@@ -158,27 +159,19 @@ class Mirroring(Move):
             self.end_transaction(log)
         late = self.random.choice(logs)
         self.write(late, transactional=True)
-        self.wait(self._refuses_open_transaction)
+        self.wait(lambda: "a transaction is open" in self.promote().get("error", ""))
         self.end_transaction(late)
         self.wait_for_copy()
         for log in logs:
             self._write_backlog(log)
             log.committed = self.random.randint(log.start, log.end)
-        self._kill_the_first_to_seal()
         self.wait(lambda: self.promote().get("promoted"))
-
-    def _refuses_open_transaction(self):
-        answer = self.promote()
-        if self._sealing():
-            raise Broken(f"PromotedWithOpenTransaction: {answer}")
-        return "a transaction is open" in answer.get("error", "")
 
     def _promote_by_force(self):
         for log in self.source.logs:
             self.write(log, transactional=True)
         self.wait_for_copy()
         self._keep_the_source_busy()
-        self._kill_the_first_to_seal()
         self.wait(lambda: self.promote(force=True).get("promoted"))
 
     def _keep_the_source_busy(self):
@@ -207,21 +200,28 @@ class Mirroring(Move):
             if offset > self.copied.ends[number]:
                 raise Broken(f"GroupAheadOfCopy: partition {number} ends at {self.copied.ends[number]}, the group has offset {offset}")
 
+    def _is_called_complete(self):
+        return self.ask("checked_status", "old", "").get("complete")
+
     def _check_completeness(self):
         """`mirror status` may call the copy complete only when it has all that the source had before the question."""
-        self.wait_for_copy()
+        self.wait(self._is_called_complete)
         self._write_backlog(self.random.choice(self.source.logs))
-        self.wait(lambda: self.ask("checked_status", "old", "").get("complete"))
+        self.wait(self._is_called_complete)
         for number, log in enumerate(self.source.logs):
             if self.copied.ends[number] < log.end:
                 raise Broken(f"CompleteTooEarly: partition {number} ends at {self.copied.ends[number]}, the source at {log.end}")
 
     def _check_sealed(self, process):
-        """Only a forced promotion may end the copy before the end of the source."""
+        """Only a forced promotion may seal the copy before the end of the source. It is sealed at its last stable offset."""
         for partition in filter(None, map(process.partitions.get, self.groups)):
             state = partition.copy_state
             log = self.source.logs[partition.index]
-            if state.phase and state.sealed_offset != log.end and not self.force:
+            if self.force or not state.phase:
+                continue
+            if state.sealed_offset < partition.high_watermark and state.sealed_offset < log.end:
+                raise Broken(f"PromotedWithOpenTransaction: a partition was sealed with a transaction from offset {state.sealed_offset} on")
+            if state.sealed_offset != log.end:
                 raise Broken(f"PromotedWhileBehind: a partition was sealed at {state.sealed_offset}, the source ends at {log.end}")
 
     def _check_partition(self, number):

@@ -106,6 +106,14 @@ class SimLoop(asyncio.AbstractEventLoop):
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self, name=name, context=context)
 
+    def run_in_executor(self, executor: Any, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        """No thread is started: the function runs in the next turn."""
+
+        async def run() -> Any:
+            return function(*args)
+
+        return self.create_task(run())
+
     def get_debug(self) -> bool:
         return False
 
