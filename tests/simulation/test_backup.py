@@ -7,7 +7,7 @@ from tests.simulation.workloads import run_seed
 
 EFFECTS = {
     "faults": ("killed", "bucket_write_failed", "bucket_reply_lost", "markers_late", "objects_deleted", "restored"),
-    "commits": ("markers_late", "restored"),
+    "commits": ("restored_with_unfinished_commit",),
     "stall": ("objects_deleted", "restored"),
     "leaderless": ("restored",),
     "older_disks": ("restored",),

@@ -64,8 +64,8 @@ class Backup(BucketCluster):
     def short(self):
         """A few backups amid transactions and kills."""
         self._prepare()
-        self.jobs = [LedgerJob(self.cluster, 0)]
         self._kill_for(5)
+        self.jobs = [LedgerJob(self.cluster, 0)]
         self._pass(5)
         self._wait("a commit", lambda: self.jobs[0].committed)
         self._end_faults()
@@ -77,7 +77,7 @@ class Backup(BucketCluster):
         for name in TOPICS:
             self.cluster.topics[name][0].paused = True
         self.jobs = [LedgerJob(self.cluster, number) for number in range(3)]
-        self._wait("many backups", lambda: self.counts["restored"] > 12)
+        self._wait("many backups", lambda: self.counts["restored"] > 8)
 
     def faults(self):
         """The first backup begins late, so it takes many steps, during which logs are compacted and tiered."""

@@ -122,10 +122,10 @@ class LedgerJob:
         """`partitions`: the committed values of each one in `place`, which is complete until `until_ms`. Returns the last transaction there."""
         start = b"%d:" % self.number
         first, *others = ([int(value.removeprefix(start)) for value in values if value.startswith(start)] for values in partitions)
+        if aborted := set(first).union(*others) - self.asked:
+            raise Broken(f"AbortedRecord: transactions {aborted} of {self.name} are in {place}")
         if any(one != first for one in others):
             raise Broken(f"Torn: {self.name} has {[one[-3:] for one in (first, *others)]} in {place}")
-        if aborted := set(first) - self.asked:
-            raise Broken(f"AbortedRecord: transactions {aborted} of {self.name} are in {place}")
         if lost := {count for count, time_ms in self.committed.items() if time_ms < until_ms} - set(first):
             raise Broken(f"LostRecord: transactions {lost} of {self.name} are not in {place}")
         return max(first, default=None)

@@ -14,7 +14,8 @@ from broker.tiering.leader import TierLeader
 from tests.simulation.mutation import Mutant
 
 
-def _mutant(scene, *patches, finding="", seed=0):
+def _mutant(scene, finding, *patches, seed=0):
+    """CI leaves out those without a `finding`, which need a long run."""
     return Mutant(lambda: list(patches), finding, seed, {"scene": scene})
 
 
@@ -43,14 +44,16 @@ def _pack_without_aborts(entries, start, end, _aborted, *rest, pack=objects.pack
 
 
 TIERING_MUTANTS = {
-    "tiering: objects above the log start are deleted": _mutant("kills", (TierLeader, "sweep", _sweep_up_to_the_disks)),
-    "tiering: local retention is taken for retention": _mutant("short", (TierLeader, "expired_offset", _expire_all_uploaded)),
-    "tiering: expired objects are left behind": _mutant("short", (leader, "parse_name", lambda _: None)),
-    "tiering: a failed upload is committed": _mutant("short", (Store, "put", _put_without_checking)),
-    "tiering: records are released before their upload": _mutant("short", (service, "releasable", lambda partition, *_: partition.high_watermark)),
-    "tiering: live objects are taken for orphans": _mutant("short", (leader, "orphans", _all_old_objects)),
-    "tiering: leader epochs are forgotten": _mutant("short", (TierLeader, "release", _release_without_epochs)),
-    "tiering: aborted transactions are forgotten": _mutant("transactions", (leader, "pack_records", _pack_without_aborts)),
+    "tiering: objects above the log start are deleted": _mutant("kills", "", (TierLeader, "sweep", _sweep_up_to_the_disks)),
+    "tiering: local retention is taken for retention": _mutant("short", "Unreadable", (TierLeader, "expired_offset", _expire_all_uploaded)),
+    "tiering: expired objects are left behind": _mutant("short", "LeftBehind", (leader, "parse_name", lambda _: None)),
+    "tiering: a failed upload is committed": _mutant("short", "Unreadable", (Store, "put", _put_without_checking)),
+    "tiering: records are released before their upload": _mutant(
+        "short", "must be uploaded", (service, "releasable", lambda partition, *_: partition.high_watermark)
+    ),
+    "tiering: live objects are taken for orphans": _mutant("short", "Unreadable", (leader, "orphans", _all_old_objects)),
+    "tiering: leader epochs are forgotten": _mutant("short", "WrongEpoch", (TierLeader, "release", _release_without_epochs)),
+    "tiering: aborted transactions are forgotten": _mutant("transactions", "AbortedRecord", (leader, "pack_records", _pack_without_aborts)),
 }
 
 
@@ -88,18 +91,22 @@ async def _renew_once(self, newest, force=False, renew=Ownership._renew):
 
 
 BACKUP_MUTANTS = {
-    "backup: commits go on during the cut": _mutant("commits", (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)),
-    "backup: decided commits are aborted": _mutant("commits", (cutting, "ClusterCut", _cut_without_commits)),
-    "backup: partitions are cut before the pause": _mutant("commits", (cutting, "ORDER", ("records", "groups", "schemas", "pause"))),
-    "backup: a manifest comes before its objects": _mutant(
-        "faults", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
+    "backup: commits go on during the cut": _mutant(
+        "commits", "Torn|LostRecord", (cutting, "check_no_commit", lambda *_: None), (CommitGate, "close", lambda *_: None)
     ),
-    "backup: objects of earlier backups are collected": _mutant("faults", (archive.Archive, "garbage", _all_older_objects)),
-    "backup: pinned records are deleted": _mutant("stall", (Pins, "deletable_below", _no_pinned_offset)),
-    "backup: a pinned topic is deleted": _mutant("stall", (Pins, "topics", _no_pinned_topics)),
-    "backup: an unknown token is accepted": _mutant("older_disks", (prefix.MetaClaims, "successor", _successor_by_force)),
-    "backup: the owner record is written only once": _mutant("older_disks", (Ownership, "_renew", _renew_once)),
+    "backup: decided commits are aborted": _mutant("commits", "Torn|LostRecord", (cutting, "ClusterCut", _cut_without_commits)),
+    "backup: partitions are cut before the pause": _mutant(
+        "commits", "Torn|LostRecord", (cutting, "ORDER", ("records", "groups", "schemas", "pause"))
+    ),
+    "backup: a manifest comes before its objects": _mutant(
+        "faults", "NotRestored", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
+    ),
+    "backup: objects of earlier backups are collected": _mutant("stall", "NotRestored", (archive.Archive, "garbage", _all_older_objects), seed=1),
+    "backup: pinned records are deleted": _mutant("stall", "NotRestored", (Pins, "deletable_below", _no_pinned_offset)),
+    "backup: a pinned topic is deleted": _mutant("stall", "NotRestored", (Pins, "topics", _no_pinned_topics)),
+    "backup: an unknown token is accepted": _mutant("older_disks", "TwoOwners", (prefix.MetaClaims, "successor", _successor_by_force)),
+    "backup: the owner record is written only once": _mutant("older_disks", "TwoOwners", (Ownership, "_renew", _renew_once)),
     "backup: two histories are joined": _mutant(
-        "older_disks", (rounds.Rounds, "_history", lambda _: ""), (saving, "continues", lambda chain, *_: chain.start is None)
+        "older_disks", "TwoHistories", (rounds.Rounds, "_history", lambda _: ""), (saving, "continues", lambda chain, *_: chain.start is None)
     ),
 }
