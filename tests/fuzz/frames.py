@@ -9,7 +9,7 @@ from random import Random
 from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.property.test_malformed_frames import SYNC, example
+from tests.property.frames import SYNC, example
 
 TLS_HELLO = bytes.fromhex("16030100f5010000f10303") + bytes(240)
 HTTP_GET = b"GET / HTTP/1.1\r\nHost: localhost:9092\r\nUser-Agent: curl/8.5.0\r\nAccept: */*\r\n\r\n"

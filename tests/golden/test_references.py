@@ -12,7 +12,7 @@ from broker.mirror.status import PartitionStatus, State
 from broker.node.health import kafka_exporter, metrics, mirrors
 from cli.config.keys import KEYS
 from supervisor import stats
-from tests.unit.node.test_status import node, run  # noqa: F401
+from tests.unit.node.status_stand_in import node, run  # noqa: F401
 
 DOCS = Path(__file__).parents[2] / "docs"
 MARKER = "<!-- The rest is written by `make generate`. -->\n"

@@ -12,7 +12,7 @@ from tests.conformance.consumer_groups import SETTINGS, Application
 from tests.integration.commands import administer
 from tests.integration.older import older_version
 from tests.processes import ProcessCluster, wait_until
-from tests.unit.handlers.test_consumer_group_heartbeat import JOIN
+from tests.unit.handlers.consumer_groups import JOIN
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from tests.integration.nodes import admin_of, change_metadata
 from tests.integration.pages import Runner
 from tests.integration.support import make_topic, produce, producer_of
 from tests.processes import ROOT, NodeProcess, ProcessCluster, wait_until
-from tests.unit.test_deploy import named_metrics
+from tests.unit.deployed import named_metrics
 
 FOLDER = ROOT / "docs" / "operations"
 PAGES = (

@@ -19,7 +19,7 @@ from chronik._kafka.records.reader import Record
 from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
 from tests.simulation.files import PowerCut, SimFileSystem
-from tests.unit.replicas.test_cleaning import GROUP, Node
+from tests.unit.replicas.compacted import GROUP, Node
 from tests.unit.wal.helpers import settle
 from wal.api import AppliedState
 from wal.entry import Entry

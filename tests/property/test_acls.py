@@ -9,9 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.security.acls import OPERATIONS as POSSIBLE
-from broker.security.acls import AclKey, Rights, Rules, select
+from broker.security.acls import Rights, Rules, select
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from tests.examples import examples
+from tests.unit.security.support import by_resource
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "*"])
 RESOURCES = st.sampled_from([Resource.TOPIC, Resource.GROUP])
@@ -41,14 +42,6 @@ ACLS = st.lists(
     max_size=6,
     unique=True,
 )
-
-
-def by_resource(acls: Iterable[Acl]) -> dict[AclKey, tuple[Acl, ...]]:
-    found: dict[AclKey, tuple[Acl, ...]] = {}
-    for acl in acls:
-        key = (acl.resource, acl.pattern, acl.name)
-        found[key] = (*found.get(key, ()), acl)
-    return found
 
 
 def acts_on(acl: Acl, resource: int, name: str) -> bool:

@@ -18,7 +18,7 @@ from tests.examples import examples
 from tests.memory_filesystem import Keep
 from tests.property.log_life import CONFIG, HOUR, TRANSACTIONAL, Life, Replica
 from tests.simulation.files import SimFileSystem
-from tests.unit.replicas.test_cleaning import Inside
+from tests.unit.replicas.compacted import Inside
 from tests.unit.wal.helpers import settle
 from wal.segments.segment import segment_name
 

@@ -15,7 +15,7 @@ from tests.fuzz.typed import SERVED, Typed, typed
 from tests.fuzz.values import GROUPS, INTERNAL, SCRATCH, STABLE, Known
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld
-from tests.unit.handlers.test_permissions import ask
+from tests.unit.handlers.rights import ask
 
 OPEN = {17, 18, 36}
 HIDDEN = "hidden"

@@ -12,7 +12,7 @@ from broker.partition.config import TopicConfig
 from broker.replicas.retention import ROUND_MS, Retention
 from chronik._kafka.records.reader import read_batches
 from tests.examples import examples
-from tests.unit.replicas.test_cleaning import GROUP, Node
+from tests.unit.replicas.compacted import GROUP, Node
 from tests.unit.wal.helpers import settle
 
 HOUR = 3_600_000

@@ -11,8 +11,8 @@ from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import DECOMMISSION, DONE, FAILED, REBALANCE, REPLACE, RESTART, RUNNING, progress_of
 from chronik._kafka.errors import ErrorCode
 from tests.examples import examples
+from tests.unit.metadata.clusters import TOPIC, cluster, register, settle
 from tests.unit.metadata.support import Replica
-from tests.unit.metadata.test_tasks import TOPIC, cluster, register, settle
 
 ACTIONS = ("start", "start", "begin", "begin", "settle", "settle", "confirm", "end", "fail", "cancel", "register", "remove", "limit")
 TARGETS = ((1, 2, 4), (4, 2, 1), (1, 2, 3), (3, 2, 1), (2, 4))

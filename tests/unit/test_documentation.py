@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+from tests.unit.manual import PAGES, ROOT
+
 FOLDERS = "admin_api|benchmarks|broker|chronik|cli|client|gateway|deploy|docs|raft|tests|wal"
 
 

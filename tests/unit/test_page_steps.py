@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.unit.test_documentation import PAGES, ROOT
+from tests.unit.manual import PAGES, ROOT
 
 READING = re.compile(
     r"kraft-ctl (?:status|health|nodes|partitions|lag|term|ping-peers|connectivity-test|latency-breakdown|verify-data|debug-state"

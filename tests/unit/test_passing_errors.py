@@ -20,10 +20,11 @@ from broker.partition.cleaning.cleaner import LogCleaner
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.replicas import leadership
+from broker.replicas.scrubbing import Scrubbing
 from tests.clock import ManualClock
 from tests.unit.metadata.support import brokers, image_of, topic_id
-from tests.unit.network.test_memory_limiter import MIB, Bounded, unread_response
-from tests.unit.replicas import test_cleaning, test_retention, test_scrubbing
+from tests.unit.network.bounded import MIB, Bounded, unread_response
+from tests.unit.replicas import compacted, retention_world, scrubbing_world
 from wal.entry import META_GROUP
 from wal.logs.sealed import Sealed
 
@@ -62,9 +63,9 @@ def repeat(times: int, work: Callable[[int], object]) -> None:
             work(number)
 
 
-@pytest.mark.parametrize("failing", [(Sealed, "check_job"), (test_scrubbing.Scrubbing, "_advance")])
+@pytest.mark.parametrize("failing", [(Sealed, "check_job"), (Scrubbing, "_advance")])
 def test_checks_for_damage(fail_once: FailOnce, failing: tuple[object, str]) -> None:
-    scrubbed = test_scrubbing.Scrubbed()
+    scrubbed = scrubbing_world.Scrubbed()
     fail_once(*failing)
     repeat(1, lambda _: scrubbed.run())
     repeat(2, lambda _: scrubbed.node.timers.advance(120_000))
@@ -73,19 +74,19 @@ def test_checks_for_damage(fail_once: FailOnce, failing: tuple[object, str]) -> 
 
 @pytest.mark.parametrize("step", ["_scan", "_scanned", "_rewritten"])
 def test_compaction(fail_once: FailOnce, step: str) -> None:
-    node = test_cleaning.filled()
+    node = compacted.filled()
     fail_once(LogCleaner, step)
     for _ in range(5):
-        repeat(1, lambda _: node.cleaning.run(node.timers.now, {test_cleaning.GROUP: node.partition}))
+        repeat(1, lambda _: node.cleaning.run(node.timers.now, {compacted.GROUP: node.partition}))
         repeat(2, lambda _: node.timers.advance(120_000))
     assert node.cleaning.passes
 
 
 def test_the_deletion_of_old_records(fail_once: FailOnce) -> None:
-    world = test_retention.World(TopicConfig(segment_bytes=3_000, retention_bytes=0))
+    world = retention_world.World(TopicConfig(segment_bytes=3_000, retention_bytes=0))
     world.fill(7)
     fail_once(Partition, "advance_log_start")
-    repeat(3, lambda _: world.run(test_retention.INTERVAL_MS))
+    repeat(3, lambda _: world.run(retention_world.INTERVAL_MS))
     assert world.replica.partition.log_start_offset == 70
 
 

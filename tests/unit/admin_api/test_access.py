@@ -11,7 +11,7 @@ from admin_api.local_token import FILE, HEADER, LocalToken, proof_for
 from admin_api.server import serve
 from broker.config import AdminConfig
 from cli.ctl.admin import Admin
-from tests.unit.admin_api.test_app import LOCAL, REMOTE, FakeDiagnostics, FakeOperations, FakeTasks, FakeView, client_of
+from tests.unit.admin_api.fakes import LOCAL, REMOTE, FakeDiagnostics, FakeOperations, FakeTasks, FakeView, client_of
 
 CHANGE = "/admin/cluster/transfer-leader"
 NODE = ("127.0.0.1", 8080)

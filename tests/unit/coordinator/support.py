@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from itertools import count
+from random import Random
 from typing import Any, Generic, TypeVar
 
 from broker.coordinator.coordination import KINDS, MEMBERS_BYTES_MAX
@@ -15,12 +17,15 @@ from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset
 from broker.coordinator.groups.rebalance import SyncRequest
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.machine import Machine
+from broker.coordinator.runtime.reader import RecordFormatError
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
 from broker.metadata.image import MetadataImage
 from broker.partition.api import AppendResult
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.records.batch import prepared_batches, stamp
+from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, prepared_batches, stamp
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
 from tests.clock import ManualClock
 
 WALL_MS = 1_700_000_000_000
@@ -283,3 +288,16 @@ class Groups(Replicas):
     def state(self, group: str = "g") -> str:
         found = self.machine.describe(group)
         return found.state if found is not None else "none"
+
+
+def read_damaged(read, data):
+    random = Random(len(data))
+    for _ in range(300):
+        place = random.randrange(len(data))
+        with suppress(RecordFormatError):
+            read(data[:place] + random.randbytes(random.randrange(3)) + data[place + random.choice((1, 2, 999)) :])
+
+
+def marker(producer_id: int, epoch: int, commit: bool) -> bytearray:
+    key, value = struct.pack(">hh", 0, 1 if commit else 0), struct.pack(">hi", 0, 0)
+    return build_batch([Record(0, 0, key, value)], producer=(producer_id, epoch, -1), attributes=TRANSACTIONAL_BIT | CONTROL_BIT)

@@ -1,7 +1,5 @@
 """The records of consumer groups, and the subscriptions of their classic members."""
 
-from contextlib import suppress
-from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -11,8 +9,8 @@ from broker.coordinator.groups.consumer import records
 from broker.coordinator.groups.consumer.conversion import read_subscription
 from broker.coordinator.groups.consumer.member import Classic, Current, Details, Progress
 from broker.coordinator.groups.members import JoinRequest, Protocol
-from broker.coordinator.runtime.reader import Reader, RecordFormatError
-from tests.unit.coordinator.support import TOPIC_ID
+from broker.coordinator.runtime.reader import Reader
+from tests.unit.coordinator.support import TOPIC_ID, read_damaged
 
 CLASSIC = Classic(6000, (Protocol("range", bytes(200)),))
 VALUES = [
@@ -21,14 +19,6 @@ VALUES = [
     ("target", frozenset((TOPIC_ID, number) for number in range(130))),
     ("current", Current(7, 5, Progress.REVOKING, {(TOPIC_ID, 1): 3, (bytes(16), 0): 7}, {(TOPIC_ID, 0): 2})),
 ]
-
-
-def read_damaged(read, data):
-    random = Random(len(data))
-    for _ in range(300):
-        place = random.randrange(len(data))
-        with suppress(RecordFormatError):
-            read(data[:place] + random.randbytes(random.randrange(3)) + data[place + random.choice((1, 2, 999)) :])
 
 
 @pytest.mark.parametrize(("name", "value"), VALUES)

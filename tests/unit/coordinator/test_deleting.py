@@ -8,8 +8,7 @@ import pytest
 
 from broker.coordinator.groups.deleting import STEP_BYTES, STEP_OFFSETS, Deleter
 from chronik._kafka.errors import ErrorCode
-from tests.unit.coordinator.support import CONFIG, TOPIC_ID, Answer, Groups, subscription
-from tests.unit.coordinator.test_offsets import marker
+from tests.unit.coordinator.support import CONFIG, TOPIC_ID, Answer, Groups, marker, subscription
 
 MANY = 2 * STEP_OFFSETS + 1
 

@@ -7,9 +7,8 @@ import pytest
 from broker.coordinator.groups import machine, offsets
 from broker.io.steps import SEND, TURN
 from chronik._kafka.errors import ErrorCode
-from tests.unit.coordinator.support import Answer, Groups
-from tests.unit.coordinator.test_offsets import marker
-from tests.unit.security.test_acls import steps
+from tests.unit.coordinator.support import Answer, Groups, marker
+from tests.unit.security.support import steps
 
 LIMIT_BYTES = 60_000
 SNAPSHOT_BYTES_MAX = LIMIT_BYTES * 32 // 24

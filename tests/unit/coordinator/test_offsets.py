@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 
 import pytest
@@ -14,10 +13,7 @@ from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
-from chronik._kafka.records.builder import build_batch
-from chronik._kafka.records.reader import Record
-from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, subscription
+from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, marker, subscription
 
 DAY_MS = 86_400_000
 
@@ -25,11 +21,6 @@ DAY_MS = 86_400_000
 @pytest.fixture
 def groups() -> Groups:
     return Groups()
-
-
-def marker(producer_id: int, epoch: int, commit: bool) -> bytearray:
-    key, value = struct.pack(">hh", 0, 1 if commit else 0), struct.pack(">hi", 0, 0)
-    return build_batch([Record(0, 0, key, value)], producer=(producer_id, epoch, -1), attributes=TRANSACTIONAL_BIT | CONTROL_BIT)
 
 
 class TestCommit:

@@ -10,8 +10,8 @@ from broker.coordinator.groups.streams.member import Copy, Role
 from broker.coordinator.groups.streams.topology import StatusCode
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.streams_group_heartbeat import Endpoint
+from tests.unit.coordinator.consumers import Consumers
 from tests.unit.coordinator.support import Answer
-from tests.unit.coordinator.test_consumer_groups import Consumers
 from tests.unit.coordinator.topologies import heartbeat_request, part, topology
 
 A0, A1, S0, S1 = (Copy(role, ("0", number)) for role in (Role.ACTIVE, Role.STANDBY) for number in range(2))

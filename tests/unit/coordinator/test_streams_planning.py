@@ -11,7 +11,7 @@ from broker.coordinator.groups.streams.assignor import Standbys, assign
 from broker.coordinator.groups.streams.member import Copy, Current, Details, Member, Role
 from broker.coordinator.groups.streams.topology import check_topology, lay_out
 from broker.coordinator.runtime.reader import Reader
-from tests.unit.coordinator.test_consumer_records import read_damaged
+from tests.unit.coordinator.support import read_damaged
 from tests.unit.coordinator.topologies import part, topology
 
 EXISTING = {"a": 2, "b": 5, "z": 10_001}

@@ -13,7 +13,7 @@ from chronik._kafka.protocol._generated.metadata import MetadataRequest, Metadat
 from chronik._kafka.security.acls import Operation, Permission, Resource
 from cli.config import load, node_config
 from tests.unit.handlers.fakes import World
-from tests.unit.security.test_acls import acl, rules
+from tests.unit.security.support import acl, rules
 
 
 def brokers(*raft_hosts):

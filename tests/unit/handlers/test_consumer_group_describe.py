@@ -6,8 +6,8 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.consumer_group_describe import ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse
 from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
+from tests.unit.handlers.consumer_groups import beat
 from tests.unit.handlers.group_world import stable_member
-from tests.unit.handlers.test_consumer_group_heartbeat import beat
 
 RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]
 

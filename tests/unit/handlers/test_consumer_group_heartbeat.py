@@ -12,15 +12,10 @@ from chronik._kafka.protocol._generated.consumer_group_heartbeat import Consumer
 from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
 from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 from chronik._kafka.security.acls import Operation, Resource
+from tests.unit.handlers.consumer_groups import JOIN, beat
 from tests.unit.handlers.group_world import EVENTS_ID, commit
 
 RIGHTS = [({"group_id": "g", "subscribed_topic_names": ["events"]}, [(Operation.READ, Resource.GROUP), (Operation.DESCRIBE, Resource.TOPIC)])]
-JOIN = {"group_id": "g", "member_id": "m", "rebalance_timeout_ms": 1000, "subscribed_topic_names": ["events"], "topic_partitions": []}
-
-
-def beat(groups, client, version=1, **fields):
-    groups.broker.image = replace(groups.broker.image, feature_level=GROUP_KINDS)
-    return client.call(ConsumerGroupHeartbeatRequest(**JOIN | fields), ConsumerGroupHeartbeatResponse, version)
 
 
 @pytest.mark.parametrize(("version", "member_id"), [(0, ""), (1, "m")])

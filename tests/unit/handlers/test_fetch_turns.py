@@ -15,7 +15,7 @@ from broker.partition.api import CHUNKS_MAX, ReadResult
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
-from tests.unit.handlers.test_fetch import flat, log, put, request
+from tests.unit.handlers.fetching import flat, log, put, request
 
 
 def test_a_turn_ends_after_a_long_search(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ import pytest
 from broker.handlers.fetch import GRANTED_BYTES, UNSENT_BYTES
 from broker.partition.api import ReadResult
 from chronik._kafka.errors import ErrorCode
-from tests.unit.handlers.test_fetch import log, put, request
+from tests.unit.handlers.fetching import log, put, request
 
 MIB = 1 << 20
 

@@ -6,12 +6,8 @@ import pytest
 
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import incremental_alter_configs as incremental
+from tests.unit.handlers.configs import build_request
 from tests.unit.handlers.fakes import World
-
-
-def build_request(*configs: incremental.AlterableConfig, kind: int = 2, name: str = "events") -> incremental.IncrementalAlterConfigsRequest:
-    resource = incremental.AlterConfigsResource(resource_type=kind, resource_name=name, configs=list(configs))
-    return incremental.IncrementalAlterConfigsRequest(resources=[resource])
 
 
 @pytest.mark.parametrize("version", range(2))

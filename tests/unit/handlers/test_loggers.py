@@ -7,8 +7,8 @@ import pytest
 from broker.io.log_levels import TARGETS
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from chronik._kafka.protocol._generated.incremental_alter_configs import AlterableConfig, IncrementalAlterConfigsResponse
+from tests.unit.handlers.configs import build_request
 from tests.unit.handlers.fakes import World
-from tests.unit.handlers.test_incremental_alter_configs import build_request
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 from broker.metadata.operations.acls import AT_ONCE_MAX, CreateAcls
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
-from tests.unit.handlers.test_delegation_tokens import TokenWorld
-from tests.unit.handlers.test_permissions import allow
+from tests.unit.handlers.rights import allow
+from tests.unit.handlers.token_world import TokenWorld
 
 DENY = Acl(Resource.TOPIC, "t", Pattern.PREFIXED, "User:u1", "*", Operation.READ, Permission.DENY)
 ANY = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), 1)

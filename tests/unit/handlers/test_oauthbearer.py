@@ -13,7 +13,7 @@ from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticat
 from chronik._kafka.security.credentials import OAUTHBEARER
 from tests.conditions import until
 from tests.issuer import LocalIssuer
-from tests.unit.handlers.test_sasl_authenticate import authenticate, handshake, works, world
+from tests.unit.handlers.logins import authenticate, handshake, works, world
 
 
 @pytest.fixture(scope="module")

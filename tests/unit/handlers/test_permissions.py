@@ -3,159 +3,45 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
-import re
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import pytest
 
 from broker.handlers import delete_acls, describe_acls
 from broker.node.apis import SERVED_APIS
-from broker.security.acls import CLUSTER_NAME, Rights
+from broker.security.acls import Rights
 from broker.serving.authorization import DENIED
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol.api_keys import ApiKey
 from chronik._kafka.protocol.message import Structure
-from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.security.acls import Acl
 from tests.unit.handlers.fakes import World, batch
 from tests.unit.handlers.group_world import EVENTS_ID, GroupWorld
+from tests.unit.handlers.rights import (
+    ANY_ACL,
+    CASES,
+    CLUSTER,
+    GROUP,
+    HIDING,
+    ID,
+    INDEXES,
+    NEW_ACL,
+    OPEN,
+    PARTITION,
+    READ_RECORDS,
+    TOPIC,
+    TX,
+    Case,
+    O,
+    allow,
+    ask,
+    build,
+    message,
+)
 
 ACCESS_ERRORS = frozenset(DENIED.values())
 
 
-O, TOPIC, GROUP, CLUSTER, ID = Operation, Resource.TOPIC, Resource.GROUP, Resource.CLUSTER, Resource.TRANSACTIONAL_ID  # noqa: E741
-Right = tuple[Operation, Resource]
-NAMES = {TOPIC: "events", GROUP: "g", CLUSTER: CLUSTER_NAME, ID: "tx"}
-
-
-def allow(operation: Operation, resource: Resource, name: str = "", user: str = "ann") -> Acl:
-    return Acl(resource, name or NAMES[resource], Pattern.LITERAL, f"User:{user}", "*", operation, Permission.ALLOW)
-
-
-class Case(NamedTuple):
-    """`rights`: what the request needs, no more and no less. `versions`: if older ones need others."""
-
-    key: int
-    body: dict[str, Any]
-    rights: list[Right]
-    versions: tuple[int, int] | None = None
-
-
-_PARTITION = {"partition_index": 0}
-_EVENTS = {"name": "events", "topic_id": EVENTS_ID, "partitions": [_PARTITION]}
-_INDEXES = {"name": "events", "topic_id": EVENTS_ID, "partition_indexes": [0]}
-_PRODUCER = {"producer_id": 1, "producer_epoch": 0}
-_TX = {"transactional_id": "tx", **_PRODUCER}
-_ADD = {"v3_and_below_transactional_id": "tx", "v3_and_below_topics": [{"name": "events", "partitions": [0]}]}
-_RECORDS = {
-    "topic_data": [{"name": "events", "topic_id": EVENTS_ID, "partition_data": [{"index": 0, "records": batch()}]}],
-    "acks": 1,
-    "timeout_ms": 9,
-}
-_TOPIC_SETTINGS = {"resources": [{"resource_type": 2, "resource_name": "events"}]}
-_BROKER_SETTINGS = {"resources": [{"resource_type": 4, "resource_name": "1"}]}
-_ALL_BROKERS = {"resources": [{"resource_type": 4, "resource_name": "", "configs": [{"name": "log.retention.ms", "value": "1"}]}]}
-_SUPER_USERS = {"resources": [{"resource_type": 4, "resource_name": "", "configs": [{"name": "super.users", "value": "User:ann"}]}]}
-_ANY_ACL = {"resource_type_filter": 1, "pattern_type_filter": 1, "operation": 1, "permission_type": 1}
-_NEW_ACL = {
-    "resource_type": 2,
-    "resource_name": "t",
-    "resource_pattern_type": 3,
-    "principal": "User:ann",
-    "host": "*",
-    "operation": 3,
-    "permission_type": 3,
-}
-_MARKER = {"producer_id": 1, "topics": [{"name": "events", "partition_indexes": [0]}]}
-_READ_RECORDS = {"topics": [{"topic": "events", "topic_id": EVENTS_ID, "partitions": [{"partition": 0}]}]}
-
-CASES = [
-    Case(0, _RECORDS, [(O.WRITE, TOPIC)]),
-    Case(0, _RECORDS | {"transactional_id": "tx"}, [(O.WRITE, TOPIC), (O.WRITE, ID)]),
-    Case(1, _READ_RECORDS | {"session_epoch": -1}, [(O.READ, TOPIC)]),
-    Case(2, {"topics": [_EVENTS | {"partitions": [{"partition_index": 0, "timestamp": -1}]}]}, [(O.DESCRIBE, TOPIC)]),
-    Case(3, {"topics": [{"name": "events"}]}, [(O.DESCRIBE, TOPIC)]),
-    Case(3, {"topics": [{"name": None, "topic_id": EVENTS_ID}]}, [(O.DESCRIBE, TOPIC)], (12, 13)),
-    Case(8, {"group_id": "g", "topics": [_EVENTS]}, [(O.READ, GROUP), (O.READ, TOPIC)]),
-    Case(9, {"group_id": "g", "topics": [_INDEXES], "groups": [{"group_id": "g", "topics": [_INDEXES]}]}, [(O.DESCRIBE, GROUP), (O.DESCRIBE, TOPIC)]),
-    Case(10, {"key": "g", "coordinator_keys": ["g"]}, [(O.DESCRIBE, GROUP)]),
-    Case(10, {"key": "tx", "coordinator_keys": ["tx"], "key_type": 1}, [(O.DESCRIBE, ID)], (1, 6)),
-    Case(11, {"group_id": "g", "session_timeout_ms": 10_000}, [(O.READ, GROUP)]),
-    Case(12, {"group_id": "g"}, [(O.READ, GROUP)]),
-    Case(13, {"group_id": "g"}, [(O.READ, GROUP)]),
-    Case(14, {"group_id": "g"}, [(O.READ, GROUP)]),
-    Case(15, {"groups": ["g"]}, [(O.DESCRIBE, GROUP)]),
-    Case(19, {"topics": [{"name": "events", "num_partitions": 1, "replication_factor": 1}]}, [(O.CREATE, TOPIC)]),
-    Case(20, {"topics": [{"name": "events"}], "topic_names": ["events"]}, [(O.DELETE, TOPIC)]),
-    Case(20, {"topics": [{"name": None, "topic_id": EVENTS_ID}]}, [(O.DELETE, TOPIC)], (6, 6)),
-    Case(21, {"topics": [_EVENTS]}, [(O.DELETE, TOPIC)]),
-    Case(22, {"transactional_id": "tx", "producer_id": -1, "producer_epoch": -1}, [(O.WRITE, ID)]),
-    Case(22, {"transactional_id": None}, [(O.IDEMPOTENT_WRITE, CLUSTER)]),
-    Case(23, {"topics": [{"topic": "events", "partitions": [{"partition": 0}]}]}, [(O.DESCRIBE, TOPIC)]),
-    Case(24, _ADD, [(O.WRITE, ID), (O.WRITE, TOPIC)], (0, 3)),
-    Case(24, {"transactions": [_TX | {"topics": [{"name": "events", "partitions": [0]}]}]}, [(O.CLUSTER_ACTION, CLUSTER)], (4, 5)),
-    Case(25, _TX | {"group_id": "g"}, [(O.WRITE, ID), (O.READ, GROUP)]),
-    Case(26, _TX, [(O.WRITE, ID)]),
-    Case(27, {"markers": [_MARKER]}, [(O.ALTER, CLUSTER)]),
-    Case(27, {"markers": [_MARKER]}, [(O.CLUSTER_ACTION, CLUSTER)]),
-    Case(28, _TX | {"group_id": "g", "topics": [_EVENTS]}, [(O.WRITE, ID), (O.READ, GROUP), (O.READ, TOPIC)]),
-    Case(29, _ANY_ACL, [(O.DESCRIBE, CLUSTER)]),
-    Case(30, {"creations": [_NEW_ACL]}, [(O.ALTER, CLUSTER)]),
-    Case(31, {"filters": [_ANY_ACL]}, [(O.ALTER, CLUSTER)]),
-    Case(32, _TOPIC_SETTINGS, [(O.DESCRIBE_CONFIGS, TOPIC)]),
-    Case(32, _BROKER_SETTINGS, [(O.DESCRIBE_CONFIGS, CLUSTER)]),
-    Case(33, _TOPIC_SETTINGS, [(O.ALTER_CONFIGS, TOPIC)]),
-    Case(33, _BROKER_SETTINGS, [(O.ALTER_CONFIGS, CLUSTER)]),
-    Case(34, {"dirs": [{"path": "/data", "topics": [{"name": "events", "partitions": [0]}]}]}, [(O.ALTER, CLUSTER)]),
-    Case(35, {"topics": None}, [(O.DESCRIBE, CLUSTER)], (3, 5)),
-    Case(37, {"topics": [{"name": "events", "count": 4, "assignments": None}]}, [(O.ALTER, TOPIC)]),
-    Case(42, {"groups_names": ["g"]}, [(O.DELETE, GROUP)]),
-    Case(43, {"topic_partitions": [{"topic": "events", "partitions": [0]}]}, [(O.ALTER, CLUSTER)]),
-    Case(44, _TOPIC_SETTINGS, [(O.ALTER_CONFIGS, TOPIC)]),
-    Case(44, _BROKER_SETTINGS, [(O.ALTER_CONFIGS, CLUSTER)]),
-    Case(33, _ALL_BROKERS, [(O.ALTER_CONFIGS, CLUSTER), (O.ALTER, CLUSTER)]),
-    Case(44, _ALL_BROKERS, [(O.ALTER_CONFIGS, CLUSTER)]),
-    Case(44, _SUPER_USERS, [(O.ALTER_CONFIGS, CLUSTER), (O.ALTER, CLUSTER)]),
-    Case(45, {"topics": [{"name": "events", "partitions": [{"partition_index": 0, "replicas": [1]}]}]}, [(O.ALTER, CLUSTER)]),
-    Case(46, {"topics": None}, [(O.DESCRIBE, CLUSTER)]),
-    Case(47, {"group_id": "g", "topics": [{"name": "events", "partitions": [_PARTITION]}]}, [(O.DELETE, GROUP), (O.READ, TOPIC)]),
-    Case(48, {}, [(O.DESCRIBE_CONFIGS, CLUSTER)]),
-    Case(50, {}, [(O.DESCRIBE, CLUSTER)]),
-    Case(51, {"deletions": [{"name": "bob", "mechanism": 1}]}, [(O.ALTER, CLUSTER)]),
-    Case(55, {"topics": [{"topic_name": "x", "partitions": [_PARTITION]}]}, [(O.DESCRIBE, CLUSTER)]),
-    Case(61, {"topics": [{"name": "events", "partition_indexes": [9]}]}, [(O.READ, TOPIC)]),
-    Case(64, {"broker_id": 2}, [(O.ALTER, CLUSTER)]),
-    Case(65, {"transactional_ids": ["tx"]}, [(O.DESCRIBE, ID)]),
-    Case(74, {}, [(O.DESCRIBE_CONFIGS, CLUSTER)]),
-    Case(75, {"topics": [{"name": "events"}], "response_partition_limit": 9}, [(O.DESCRIBE, TOPIC)]),
-]
-HIDING = {16: "groups", 60: "cluster_authorized_operations", 66: "transaction_states"}
-"""Responses without errors, which only leave out what the client may not see: tests below."""
-OPEN = {38, 39, 40, 41} | {17, 18, 36, 71, 72}
-"""Tokens of the client itself (for those of others: test_delegation_tokens.py), ApiVersions, the login and telemetry."""
 # Every other API has `RIGHTS = [(body, rights), ...]` in its own test file.
-CASES += [
-    Case(key, *case)
-    for key in sorted(SERVED_APIS.keys() - {case.key for case in CASES} - HIDING.keys() - OPEN)
-    for case in importlib.import_module(f"tests.unit.handlers.test_{ApiKey(key).name.lower()}").RIGHTS
-]
-
-
-def message(key: int, kind: str) -> Any:
-    return getattr(SERVED_APIS[key], kind.lower())
-
-
-def build(structure: Any, values: dict[str, Any]) -> Any:
-    """A generated message from nested dictionaries."""
-    module = importlib.import_module(structure.__module__)
-    made = {}
-    for name, value in values.items():
-        if name not in structure.__slots__:
-            continue  # such as the id of a topic, which only some requests have
-        nested = re.search(r"list\[(\w+)\]", str(structure.__annotations__[name]))
-        inner = getattr(module, nested[1], None) if nested else None
-        made[name] = [build(inner, one) for one in value] if value and isinstance(value[0] if isinstance(value, list) else 0, dict) else value
-    return structure(**made)
 
 
 def errors(found: Any) -> set[int]:
@@ -176,10 +62,6 @@ def world_with(*acls: Acl) -> GroupWorld:
     world.broker.change_image(users={"ann": {}})
     world.enforce(*acls)
     return world
-
-
-async def ask(world: GroupWorld, key: int, body: dict[str, Any], version: int, user: str = "ann") -> Any:
-    return await world.client(user).acall(build(message(key, "Request"), body), message(key, "Response"), version)
 
 
 def test_every_served_api_has_a_rule_and_a_test() -> None:
@@ -213,7 +95,7 @@ async def test_the_allowed_part_of_a_request_is_done() -> None:
     assert "mine" in world.broker.image.topics and "theirs" not in world.broker.image.topics
     mine = made.topics[0]
     assert (mine.topic_config_error_code, mine.num_partitions, mine.configs) == (29, -1, []), "settings need DESCRIBE_CONFIGS"
-    commit = {"group_id": "g", "topics": [{"name": "mine", "partitions": [_PARTITION]}, {"name": "events", "partitions": [_PARTITION]}]}
+    commit = {"group_id": "g", "topics": [{"name": "mine", "partitions": [PARTITION]}, {"name": "events", "partitions": [PARTITION]}]}
     committed = await ask(world, 8, commit, 9)
     assert {topic.name: topic.partitions[0].error_code for topic in committed.topics} == {"events": 0, "mine": 29}
 
@@ -254,7 +136,7 @@ async def test_groups_are_listed_to_those_who_may_describe_them() -> None:
     for acls in ((), (allow(O.READ, GROUP, "g"),), (allow(O.DESCRIBE, CLUSTER),)):
         world = world_with(*acls)
         for group in ("g", "other"):
-            commit = {"group_id": group, "topics": [{"name": "events", "partitions": [_PARTITION]}]}
+            commit = {"group_id": group, "topics": [{"name": "events", "partitions": [PARTITION]}]}
             assert errors(await ask(world, 8, commit, 9, "admin")) == {0}
         names.append([group.group_id for group in (await ask(world, 16, {}, 5)).groups])
     assert names == [[], ["g"], ["g", "other"]]
@@ -280,7 +162,7 @@ async def test_a_refused_request_creates_no_internal_topic() -> None:
     """AddOffsetsToTxn would create the topic of the groups."""
     world = World()
     world.enforce(allow(O.WRITE, ID))
-    found = await world.client("ann").acall(build(message(25, "Request"), _TX | {"group_id": "g"}), message(25, "Response"), 3)
+    found = await world.client("ann").acall(build(message(25, "Request"), TX | {"group_id": "g"}), message(25, "Response"), 3)
     assert (found.error_code, world.broker.controller.calls) == (ErrorCode.GROUP_AUTHORIZATION_FAILED, [])
 
 
@@ -304,7 +186,7 @@ async def test_partitions_are_added_to_a_transaction_together_or_not_at_all() ->
 async def test_offsets_of_all_topics_leave_out_the_others() -> None:
     world = world_with(allow(O.DESCRIBE, GROUP), allow(O.DESCRIBE, TOPIC))
     world.broker.add_topic("secret")
-    commit = {"group_id": "g", "topics": [{"name": name, "partitions": [_PARTITION]} for name in ("events", "secret")]}
+    commit = {"group_id": "g", "topics": [{"name": name, "partitions": [PARTITION]} for name in ("events", "secret")]}
     assert errors(await ask(world, 8, commit, 9, "admin")) == {0}
     for version, body in ((7, {"group_id": "g", "topics": None}), (9, {"groups": [{"group_id": "g", "topics": None}]})):
         found = await ask(world, 9, body, version)
@@ -315,9 +197,9 @@ async def test_a_group_that_is_asked_for_twice_does_not_show_hidden_topics() -> 
     """Only what the client has named gets an error. The others would show their names."""
     world = world_with(allow(O.DESCRIBE, GROUP), allow(O.DESCRIBE, TOPIC))
     world.broker.add_topic("secret")
-    commit = {"group_id": "g", "topics": [{"name": name, "partitions": [_PARTITION]} for name in ("events", "secret")]}
+    commit = {"group_id": "g", "topics": [{"name": name, "partitions": [PARTITION]} for name in ("events", "secret")]}
     assert errors(await ask(world, 8, commit, 9, "admin")) == {0}
-    groups = [{"group_id": "g", "topics": None}, {"group_id": "g", "topics": [_INDEXES]}]
+    groups = [{"group_id": "g", "topics": None}, {"group_id": "g", "topics": [INDEXES]}]
     for version in (8, 10):
         for asked in (groups, groups[::-1]):
             found = await ask(world, 9, {"groups": asked}, version)
@@ -333,7 +215,7 @@ async def test_a_question_about_an_empty_name_does_not_change_later_answers() ->
 
 
 def fetch(world: GroupWorld, **more: Any) -> Any:
-    return build(message(1, "Request"), _READ_RECORDS | {"max_wait_ms": 1_000, "min_bytes": 1, "max_bytes": 1 << 20, "session_epoch": -1} | more)
+    return build(message(1, "Request"), READ_RECORDS | {"max_wait_ms": 1_000, "min_bytes": 1, "max_bytes": 1 << 20, "session_epoch": -1} | more)
 
 
 def test_a_waiting_fetch_gets_no_records_after_its_right_was_withdrawn() -> None:
@@ -398,10 +280,10 @@ async def test_who_has_not_logged_in_is_anonymous() -> None:
 async def test_nothing_is_checked_while_acls_are_not_enforced() -> None:
     world = GroupWorld()
     assert not errors(await ask(world, 15, {"groups": ["g"]}, 5)) & ACCESS_ERRORS
-    found = await ask(world, 29, _ANY_ACL, 3)
+    found = await ask(world, 29, ANY_ACL, 3)
     assert (found.error_code, "authorizer.class.name" in found.error_message) == (ErrorCode.SECURITY_DISABLED, True)
-    assert errors(await ask(world, 30, {"creations": [_NEW_ACL] * 2}, 3)) == {ErrorCode.SECURITY_DISABLED}
-    assert errors(await ask(world, 31, {"filters": [_ANY_ACL]}, 3)) == {ErrorCode.SECURITY_DISABLED}
+    assert errors(await ask(world, 30, {"creations": [NEW_ACL] * 2}, 3)) == {ErrorCode.SECURITY_DISABLED}
+    assert errors(await ask(world, 31, {"filters": [ANY_ACL]}, 3)) == {ErrorCode.SECURITY_DISABLED}
 
 
 async def test_a_super_user_can_be_made_and_unmade_while_it_is_connected() -> None:
@@ -417,7 +299,7 @@ async def test_a_super_user_can_be_made_and_unmade_while_it_is_connected() -> No
 
 async def test_refused_topics_are_no_error_of_the_group() -> None:
     world = world_with(allow(O.DELETE, GROUP))
-    found = await ask(world, 47, {"group_id": "g", "topics": [{"name": "events", "partitions": [_PARTITION]}]}, 0)
+    found = await ask(world, 47, {"group_id": "g", "topics": [{"name": "events", "partitions": [PARTITION]}]}, 0)
     assert (found.error_code, found.topics[0].partitions[0].error_code) == (0, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
 
 
@@ -439,7 +321,7 @@ async def test_other_requests_run_while_thousands_of_acls_are_listed() -> None:
             turns += 1
             await asyncio.sleep(0)
 
-    everything = _ANY_ACL | dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+    everything = ANY_ACL | dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
     other = asyncio.ensure_future(count())
     found = await describe_acls.handle(world.services, cast(Any, None), build(message(29, "Request"), everything))
     other.cancel()
@@ -449,7 +331,7 @@ async def test_other_requests_run_while_thousands_of_acls_are_listed() -> None:
 @pytest.mark.parametrize(("count", "matched"), [(3, [3] * 20), (6_000, [6_000] + [0] * 19)])
 async def test_filters_that_match_many_acls_are_applied_one_after_the_other(count: int, matched: list[int]) -> None:
     world = world_with(*(allow(O.READ, TOPIC, f"t{number}") for number in range(count)))
-    everything = _ANY_ACL | dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+    everything = ANY_ACL | dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
     found = await delete_acls.handle(world.services, cast(Any, None), build(message(31, "Request"), {"filters": [everything] * 20}))
     assert [len(one.matching_acls) for one in found.filter_results] == matched
     assert not world.broker.image.acls

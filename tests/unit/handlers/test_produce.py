@@ -6,18 +6,11 @@ import pytest
 
 from broker.partition.api import AppendResult
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.protocol._generated.produce import ProduceRequest, ProduceResponse, TopicProduceData
 from tests.unit.handlers.fakes import Client, FakePartition, World, batch, decode_answer
+from tests.unit.handlers.producing import request
 
 ID = b"events".ljust(16, b"\0")
-
-
-def request(*parts: tuple[str, int, bytes | None], acks: int = -1, timeout_ms: int = 30_000, transactional_id: str | None = None) -> ProduceRequest:
-    topics = [
-        TopicProduceData(name=name, topic_id=name.encode().ljust(16, b"\0"), partition_data=[PartitionProduceData(index=index, records=records)])
-        for name, index, records in parts
-    ]
-    return ProduceRequest(transactional_id=transactional_id, acks=acks, timeout_ms=timeout_ms, topic_data=topics)
 
 
 def only(response: ProduceResponse) -> object:

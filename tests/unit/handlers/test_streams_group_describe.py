@@ -3,17 +3,11 @@
 import pytest
 
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated.streams_group_describe import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
 from chronik._kafka.protocol._generated.streams_group_heartbeat import TaskOffset
 from chronik._kafka.security.acls import Operation, Resource
-from tests.unit.handlers.test_streams_group_heartbeat import ann_may, beat
+from tests.unit.handlers.streams_groups import ann_may, beat, describe
 
 RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]
-
-
-async def describe(client, version=1):
-    request = StreamsGroupDescribeRequest(group_ids=["g"], include_topology_description=True)
-    return (await client.acall(request, StreamsGroupDescribeResponse, version)).groups[0]
 
 
 @pytest.mark.parametrize("version", [0, 1])

@@ -1,29 +1,15 @@
 """StreamsGroupHeartbeat (key 88)."""
 
-from dataclasses import replace
-
 import pytest
 
-from broker.metadata.levels import GROUP_KINDS
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated.streams_group_heartbeat import CopartitionGroup, StreamsGroupHeartbeatResponse
-from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
-from tests.unit.coordinator.topologies import heartbeat_request, part, topology
+from chronik._kafka.protocol._generated.streams_group_heartbeat import CopartitionGroup
+from chronik._kafka.security.acls import Operation, Resource
+from tests.unit.coordinator.topologies import part, topology
 from tests.unit.handlers.group_world import commit, stable_member
+from tests.unit.handlers.streams_groups import ann_may, beat
 
 RIGHTS = [({"group_id": "g", "topology": topology(part(["events"]))}, [(Operation.READ, Resource.GROUP), (Operation.DESCRIBE, Resource.TOPIC)])]
-COUNTING = topology(part(["events"], writes=["g-keys"]), part(reads={"g-keys": 0}, stores=["g-counts"]))
-
-
-async def beat(groups, client, epoch=0, version=1, **fields):
-    groups.broker.image = replace(groups.broker.image, feature_level=GROUP_KINDS, group_configs={"g": {"streams.initial.rebalance.delay.ms": "0"}})
-    return await client.acall(heartbeat_request("m", epoch, COUNTING, **fields), StreamsGroupHeartbeatResponse, version)
-
-
-def ann_may(groups, *rights):
-    groups.broker.change_image(users={"ann": {}})
-    groups.enforce(*(Acl(resource, name, Pattern.LITERAL, "User:ann", "*", operation, Permission.ALLOW) for operation, resource, name in rights))
-    return groups.client("ann")
 
 
 @pytest.mark.parametrize("version", [0, 1])

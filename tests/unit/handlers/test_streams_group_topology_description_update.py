@@ -3,8 +3,7 @@
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import streams_group_topology_description_update as wire
 from chronik._kafka.security.acls import Operation, Resource
-from tests.unit.handlers.test_streams_group_describe import describe
-from tests.unit.handlers.test_streams_group_heartbeat import beat
+from tests.unit.handlers.streams_groups import beat, describe
 
 RIGHTS = [({"group_id": "g"}, [(Operation.READ, Resource.GROUP)])]
 NODE = wire.TopologyDescriptionNode(name="source", node_type=1, source_topics=["events"])

@@ -15,9 +15,9 @@ from chronik._kafka.protocol._generated.fetch import FetchResponse
 from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from chronik._kafka.protocol._generated.produce import ProduceResponse
 from chronik._kafka.security.quotas import CONNECTIONS, FETCH, MUTATIONS, PRODUCE, REQUEST_TIME, Quota, quotas_of
-from tests.unit.handlers import test_fetch, test_produce
+from tests.unit.handlers import fetching, producing
 from tests.unit.handlers.fakes import World, batch, decode_answer
-from tests.unit.handlers.test_permissions import ask
+from tests.unit.handlers.rights import ask
 
 EACH_USER = (("user", None),)
 
@@ -33,7 +33,7 @@ def produce(client, size, acks=1):
     """Send a request of exactly `size` bytes."""
 
     def frame(value):
-        return client.frame(0, 8, test_produce.request(("events", 0, batch(value)), acks=acks).encode(8), 1)
+        return client.frame(0, 8, producing.request(("events", 0, batch(value)), acks=acks).encode(8), 1)
 
     client.feed(frame(bytes(size + 4 - len(frame(b"")))))
     return [decode_answer(one, 1, ProduceResponse, 8).throttle_time_ms for one in client.answers()]
@@ -92,9 +92,9 @@ def test_a_consumer_gets_its_rate_and_throttled_fetches_are_empty(world, version
     log.batches, log.high_watermark = [batch(bytes(size))] * 10, 10
     start_ms, received = world.clock.now, 0
     for _ in range(200):
-        response = client.call(test_fetch.request(("events", 0, 0)), FetchResponse, version)
+        response = client.call(fetching.request(("events", 0, 0)), FetchResponse, version)
         assert bool(response.responses) != bool(response.throttle_time_ms)
-        received += sum(len(one[3]) for one in test_fetch.flat(response))
+        received += sum(len(one[3]) for one in fetching.flat(response))
         world.clock.advance(response.throttle_time_ms)
     assert (received - 100_000) / (world.clock.now - start_ms) == pytest.approx(10, rel=0.03)
 
@@ -157,7 +157,7 @@ def test_state_of_clients_is_bounded_and_expires(world, monkeypatch):
     limit(world, PRODUCE, 10_000, (("client-id", None),))
     client, throttling = world.client(), world.services.throttling
     for number in range(50):
-        client.feed(client.frame(0, 8, test_produce.request(("events", 0, batch())).encode(8), client_id=b"%d-" % number * 1000))
+        client.feed(client.frame(0, 8, producing.request(("events", 0, batch())).encode(8), client_id=b"%d-" % number * 1000))
     assert (len(throttling._buckets[PRODUCE]), [len(name) for _, name in throttling._clients]) == (20, [256] * 10)
     world.clock.advance(300_000)
     assert (len(throttling._buckets[PRODUCE]), throttling._clients, world.clock.pending_timers) == (0, {}, 0)

@@ -11,9 +11,9 @@ from broker.metadata.operations.draft import ItemResult
 from broker.serving.authorization import NOT_ENFORCED
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_acls import AclCreation, CreateAclsRequest
-from tests.property.test_acls import by_resource
 from tests.unit.handlers.fakes import World
-from tests.unit.metadata.test_acls import acl
+from tests.unit.metadata.acls import acl
+from tests.unit.security.support import by_resource
 
 
 def change(world, **changes):

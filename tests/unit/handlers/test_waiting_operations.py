@@ -6,7 +6,7 @@ from broker.coordinator.runtime.backlog import Backlog
 from broker.node.apis import SERVED_APIS
 from chronik._kafka.protocol.api_keys import ApiKey
 from tests.unit.handlers.group_world import GroupWorld
-from tests.unit.handlers.test_permissions import CASES, build
+from tests.unit.handlers.rights import CASES, build
 
 NAMES = ("JOIN_GROUP", "SYNC_GROUP", "HEARTBEAT", "LEAVE_GROUP", "OFFSET_COMMIT", "OFFSET_FETCH", "DELETE_GROUPS", "OFFSET_DELETE")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
@@ -113,3 +114,23 @@ def leading(count: int = 3, policy: ControllerPolicy | None = None) -> Replica:
     replica.lead()
     replica.register(count)
     return replica
+
+
+class Disk:
+    """Runs jobs when the test calls `run`."""
+
+    def __init__(self) -> None:
+        self.jobs: list[tuple[Any, Any]] = []
+
+    def submit_read(self, job: Any, done: Any) -> None:
+        self.jobs.append((job, done))
+
+    def run(self) -> None:
+        jobs, self.jobs = self.jobs, []
+        for job, done in jobs:
+            error: BaseException | None = None
+            try:
+                job.run()
+            except Exception as caught:  # noqa: BLE001 - passed to `done`, as the disk thread does
+                error = caught
+            done(error)

@@ -14,14 +14,10 @@ from broker.metadata.records import CredentialChanged
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from chronik._kafka.security.credentials import SHA_512, Credential
+from tests.unit.metadata.acls import READ, acl
 from tests.unit.metadata.support import Replica, leading
 
-READ = Acl(Resource.TOPIC, "t", Pattern.LITERAL, "User:ann", "*", Operation.READ, Permission.ALLOW)
 ALL = AclFilter(Resource.ANY, None, Pattern.ANY, None, None, Operation.ANY, Permission.ANY)
-
-
-def acl(**changes: Any) -> Acl:
-    return Acl(**{name: changes.get(name, getattr(READ, name)) for name in Acl.__struct_fields__})
 
 
 def create(replica: Replica, *acls: Acl) -> list[int]:

@@ -15,6 +15,7 @@ from broker.metadata.replication.snapshots import SnapshotFiles, SnapshotFileWri
 from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of
+from tests.unit.metadata.support import Disk
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Entry, group_id
 from wal.filesystem import RealFileSystem
@@ -67,26 +68,6 @@ class Group:
 
     def refuse_snapshot(self, index: int) -> None:
         self.refused.append(index)
-
-
-class Disk:
-    """Runs jobs when the test calls `run`."""
-
-    def __init__(self) -> None:
-        self.jobs: list[tuple[Any, Any]] = []
-
-    def submit_read(self, job: Any, done: Any) -> None:
-        self.jobs.append((job, done))
-
-    def run(self) -> None:
-        jobs, self.jobs = self.jobs, []
-        for job, done in jobs:
-            error: BaseException | None = None
-            try:
-                job.run()
-            except Exception as caught:  # noqa: BLE001 - passed to `done`, as the disk thread does
-                error = caught
-            done(error)
 
 
 class World:

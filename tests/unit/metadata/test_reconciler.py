@@ -26,30 +26,12 @@ from broker.metadata.planning.reconciler import (
 from broker.metadata.records import BrokerRegistered, PartitionSpec, ReplicasAssigned, TopicCreated
 from raft.core.replica_id import replica_of
 from tests.unit.metadata.support import brokers, image_of, topic_id
+from tests.unit.metadata.views import ALL, members, view
 from wal.entry import META_GROUP, GroupId, group_id
-
-ALL = frozenset(range(1, 10))
-
-
-def view(
-    voters: set[int],
-    learners: set[int] = frozenset(),
-    behind: set[int] = frozenset(),
-    leader: int = 1,
-    group: GroupId = META_GROUP,  # type: ignore[assignment]
-) -> GroupView:
-    return GroupView(group, leader, frozenset(voters), frozenset(learners), (frozenset(voters) | frozenset(learners)) - frozenset(behind))
 
 
 def cluster(count: int, racks: list[str | None] | None = None) -> MetadataImage:
     return image_of(*brokers(count, racks or ()))
-
-
-def members(step: Step | None) -> tuple[tuple[int, ...], tuple[int, ...]] | None:
-    if step is None:
-        return None
-    assert isinstance(step, ChangeMembers), step
-    return step.voters, step.learners
 
 
 def test_meta_voters_wanted() -> None:

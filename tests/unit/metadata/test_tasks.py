@@ -12,45 +12,16 @@ from broker.metadata.operations.operations import (
     EndTask,
     LimitTask,
     NewTopic,
-    RegisterBroker,
-    SettleReassignment,
     StartTask,
     UnregisterBroker,
 )
 from broker.metadata.planning.balance import plan_without
-from broker.metadata.records import PartitionMove, encode_records
+from broker.metadata.records import encode_records
 from broker.metadata.tasks import DECOMMISSION, DONE, REASSIGN, REPLACE, RESTART, limited_copies, progress_of
 from chronik._kafka.errors import ErrorCode
+from tests.unit.metadata.clusters import TOPIC, cluster, moves, register, settle
 from tests.unit.metadata.support import Replica, image_of, topic_id
 from wal.entry import group_id
-
-TOPIC = topic_id(1)
-
-
-def register(replica: Replica, node: int, incarnation: int = 1, level: int = TASKS) -> int:
-    operation = RegisterBroker(node, "h", 9092, f"h{node}:9093", f"dir{node}", incarnation=incarnation, feature_level=level)
-    return replica.run(operation).error
-
-
-def cluster(nodes: int = 4, partitions: int = 3, level: int = TASKS) -> Replica:
-    """Each partition has replicas on the nodes 1, 2 and 3."""
-    replica = Replica()
-    replica.lead()
-    for node in range(1, nodes + 1):
-        assert register(replica, node, level=level) == 0
-    placed = dict.fromkeys(range(partitions), (1, 2, 3))
-    assert replica.run(CreateTopics((NewTopic("orders", assignments=placed, topic_id=TOPIC),))).items[0].error == 0
-    return replica
-
-
-def moves(count: int = 3, current: tuple[int, ...] = (1, 2, 3), replicas: tuple[int, ...] = (1, 2, 4)) -> tuple[PartitionMove, ...]:
-    return tuple(PartitionMove(TOPIC, number, current, replicas) for number in range(count))
-
-
-def settle(replica: Replica, number: int) -> None:
-    """The leader of the partition has changed its members, and the old replicas are deleted."""
-    replicas = replica.machine.image.topics["orders"].partitions[number].replicas
-    assert replica.run(SettleReassignment(TOPIC, number, replicas)).error == 0
 
 
 def progress(replica: Replica, task_id: int = 1) -> tuple[int, int]:

@@ -23,8 +23,8 @@ from broker.metadata.operations.operations import (
 )
 from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode
+from tests.unit.metadata.clusters import cluster
 from tests.unit.metadata.support import Replica, image_of, leading, topic_id
-from tests.unit.metadata.test_tasks import cluster
 
 ONE, TWO, THREE = topic_id(1), topic_id(2), topic_id(3)
 

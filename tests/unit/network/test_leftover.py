@@ -13,7 +13,7 @@ import uvloop
 from broker.network.leftover import LeftoverTransport
 from broker.network.request import NEVER_FLEXIBLE, Route
 from tests.conditions import until
-from tests.unit.network.test_tls import started
+from tests.unit.network.encrypted import started
 from wal.system import tls_context
 
 

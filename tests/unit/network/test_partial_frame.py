@@ -6,8 +6,8 @@ import pytest
 
 from broker.network.memory_limiter import RESUME_MS
 from tests.unit.handlers.fakes import Client
+from tests.unit.network.bounded import MIB, Bounded, send_while_read, unread_response
 from tests.unit.network.server import PRODUCE
-from tests.unit.network.test_memory_limiter import MIB, Bounded, send_while_read, unread_response
 
 
 def test_huge_requests_leave_room_for_usual_ones_and_for_fetches() -> None:

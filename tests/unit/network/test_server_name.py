@@ -9,7 +9,7 @@ import pytest
 
 from broker.network.server_name import server_name
 from tests.conditions import until
-from tests.unit.network.test_tls import first_message, started
+from tests.unit.network.encrypted import first_message, started
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

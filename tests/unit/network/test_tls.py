@@ -11,24 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from broker.config import ListenerConfig, TlsConfig
-from broker.io.clock import LoopClock
 from broker.network import tls
-from broker.network.dispatcher import Dispatcher
-from broker.network.listener import KafkaListener
-from broker.network.pressure import Pressure
-from broker.network.stats import NetworkStats
-from tests.certificates import make_authority, make_certificate
 from tests.conditions import until
+from tests.unit.network.encrypted import first_message, started
 from wal.system import tls_context
-
-
-async def started(folder: Path) -> tuple[Path, KafkaListener]:
-    authority = make_authority(folder)
-    certificate, key = make_certificate(authority, "node")
-    listener = KafkaListener(Dispatcher(NetworkStats()), LoopClock(asyncio.get_running_loop()), NetworkStats(), Pressure())
-    await listener.start("127.0.0.1", 0, via=ListenerConfig(tls=TlsConfig(str(certificate), str(key))))
-    return authority, listener
 
 
 async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,15 +42,6 @@ async def test_a_refused_client_gets_an_alert(tmp_path: Path) -> None:
         await reader.read(1)
     writer.close()
     await listener.stop(0)
-
-
-def first_message() -> bytes:
-    """A client's first message."""
-    out = ssl.MemoryBIO()
-    client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), out, server_hostname="localhost")
-    with pytest.raises(ssl.SSLWantReadError):
-        client.do_handshake()
-    return out.read()
 
 
 async def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from broker.network import blocked_by
 from broker.network.outbox import PIECE_BYTES
 from broker.network.request import NEVER_FLEXIBLE, Route
 from tests.conditions import until
-from tests.unit.network.test_tls import started
+from tests.unit.network.encrypted import started
 from wal.system import tls_context
 
 PARTS = [b"head", b"", *[random.Random(1).randbytes(1_000_003)] * 24, b"tail"]

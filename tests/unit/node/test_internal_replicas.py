@@ -9,8 +9,8 @@ from broker.metadata.operations.operations import CancelTask, CreateTopics, NewT
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.tasks import AT_A_TIME, REBALANCE
 from broker.node.administration.internal_replicas import FACTORS, REDUCED_MS, STEADY_MS, InternalReplicas
-from tests.unit.metadata.test_tasks import Replica, register
-from tests.unit.node.test_movement import movement
+from tests.unit.metadata.clusters import Replica, register
+from tests.unit.node.support import movement
 
 
 class Grown:

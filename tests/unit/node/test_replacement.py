@@ -16,8 +16,8 @@ from broker.metadata.tasks import DONE, FAILED, REBALANCE, REPLACE, running_task
 from broker.node.health.problems import disk_problem
 from broker.node.health.replacement import CHECK_EVERY_MS, STEADY_MS, Absences, Replacement, Survey
 from broker.settings.broker import MOVE_RATE, REPLACE_AFTER
+from tests.unit.metadata.clusters import cluster, moves
 from tests.unit.metadata.support import Replica
-from tests.unit.metadata.test_tasks import cluster, moves
 
 AFTER_MS = 60_000
 FREE = 1 << 40

@@ -14,8 +14,8 @@ from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE
 from broker.node.administration.spreading import FOLLOWERS_LATER_MS, Spreading
 from broker.replicas.loads import Loads
 from broker.settings.broker import REBALANCE_AFTER
-from tests.unit.metadata.test_tasks import cluster, register, settle
-from tests.unit.node.test_movement import movement
+from tests.unit.metadata.clusters import cluster, register, settle
+from tests.unit.node.support import movement
 from tests.unit.raft.stage import GROUP
 from wal.troubles import Troubles
 

@@ -14,9 +14,9 @@ from broker.metadata.planning.balance import plan_without
 from broker.metadata.planning.reconciler import TransferLeader, plan_meta
 from broker.metadata.tasks import DECOMMISSION, REASSIGN, RESTART
 from broker.node.administration.task_runner import METHOD_RESTART, METHOD_UNSETTLED, TaskRunner
+from tests.unit.metadata.clusters import cluster, moves, register, settle
 from tests.unit.metadata.support import Replica, image_of
-from tests.unit.metadata.test_reconciler import ALL, members, view
-from tests.unit.metadata.test_tasks import cluster, moves, register, settle
+from tests.unit.metadata.views import ALL, members, view
 from tests.unit.raft.stage import GROUP, Stage
 
 

@@ -24,12 +24,13 @@ from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_p
 from broker.settings.listeners import build_listeners
 from tests.unit.handlers import fakes
 from tests.unit.handlers.group_world import GroupWorld, join
-from tests.unit.node import test_status
-from tests.unit.replicas import test_table
-from tests.unit.replicas.test_scrubbing import Scrubbed
+from tests.unit.metadata.support import brokers, image_of
+from tests.unit.node import status_stand_in
+from tests.unit.replicas import table_world
+from tests.unit.replicas.scrubbing_world import Scrubbed
 from wal.troubles import SUBJECTS_MAX, UNTIL_CLEARED, Trouble, Troubles
 
-node = test_status.node
+node = status_stand_in.node
 KINDS = [Trouble(f"{after} {expires}", "", after, expires) for after in (0, 4) for expires in (3, UNTIL_CLEARED)]
 
 
@@ -53,7 +54,7 @@ def test_random_reports(seed):
 
 @pytest.mark.parametrize("unhealthy", [False, True])
 def test_a_trouble_reaches_health_metrics_and_the_other_nodes(node, unhealthy):
-    view, kind = test_status.run(node), Trouble("dropping", "mend it", unhealthy=unhealthy)
+    view, kind = status_stand_in.run(node), Trouble("dropping", "mend it", unhealthy=unhealthy)
     for number in range(2 * SUBJECTS_MAX):
         node.base.troubles.report(kind, "dropped", str(number))
     assert f"dropped (and {SUBJECTS_MAX - NAMES_MAX} more like this)" in view.health()[1]["reasons"]
@@ -97,7 +98,7 @@ def test_full_state_is_a_problem_and_a_full_cache_is_none():
 
 def test_a_failing_audit_log_is_a_problem(node, monkeypatch):
     monkeypatch.setattr(audit, "failure", lambda: "No space left on device")
-    assert "events are lost: No space" in str(test_status.run(node).health())
+    assert "events are lost: No space" in str(status_stand_in.run(node).health())
 
 
 @pytest.fixture
@@ -135,9 +136,9 @@ def test_a_segment_that_cannot_be_checked(troubles):
 
 
 def test_a_replica_that_the_current_metadata_lacks(monkeypatch, troubles):
-    world = test_table.World(monkeypatch, node=3)
-    world.replicas._open(world.store.create_group(test_table.GROUP, "t", b""), None)
-    world.see(test_table.image_of(*test_table.brokers(3)))
+    world = table_world.World(monkeypatch, node=3)
+    world.replicas._open(world.store.create_group(table_world.GROUP, "t", b""), None)
+    world.see(image_of(*brokers(3)))
     assert codes_at(troubles, 0) == []
     world.replicas.metadata_is_current(world.image)
     assert codes_at(troubles, 0) == ["replica_unknown"]
@@ -169,5 +170,5 @@ async def test_an_admin_port_that_stays_busy(monkeypatch, troubles, skip_time):
 def test_an_unusable_mechanism_is_a_problem(node, other, shown):
     listeners = build_listeners({"listeners": "SASL_PLAINTEXT://:9092", "sasl.enabled.mechanisms": f"PLAIN,{other}"}, None, print)
     node.base.config = replace(node.base.config, listeners=tuple(listeners))
-    health = str(test_status.run(node).health())
+    health = str(status_stand_in.run(node).health())
     assert ("mechanism_unusable" in health, f"does not offer {other}" in health) == (shown, shown)

@@ -20,7 +20,7 @@ from chronik._kafka.records.reader import Record, read_batches
 from raft.api import Proposal
 from tests.examples import examples
 from tests.unit.partition.fakes import Replica
-from tests.unit.replicas.test_retention import HOUR, INTERVAL_MS, World
+from tests.unit.replicas.retention_world import HOUR, INTERVAL_MS, World
 from wal.api import AppliedState
 from wal.entry import EntryKind
 

@@ -15,6 +15,7 @@ from raft.core.membership import encode, simple
 from raft.core.message import CONTROL_TYPES, Message, MessageType
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
+from raft.peer import Timing
 from raft.wire import Batch, NodeIdentity, decode_batch, encode_batch
 from tests.clock import ManualClock
 from tests.memory_filesystem import MemoryFileSystem
@@ -27,6 +28,9 @@ from wal.settings import WalSettings
 
 CLUSTER = b"c" * 16
 GROUP = group_id(b"t" * 16, 0)
+DEPOSED = Message(MessageType.VOTE, 3, 1, 9, 100, 9, transfer=True)
+"""A vote request of a newer term, from a candidate with a longer log."""
+TIMING = Timing()
 
 
 class Disk:
@@ -258,3 +262,12 @@ class Stage:
             self.machine.waiting.append(payload)
             self.group.mark_dirty()
             self.turn()
+
+
+def follow(stage: Stage, milliseconds: int) -> None:
+    stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
+    for elapsed_ms in range(milliseconds):
+        if elapsed_ms % TIMING.beat_interval == 0:
+            stage.respond(3, beat=stage.driver.peers[3].beat)
+            stage.beat(2, 2 + elapsed_ms)
+        stage.advance(1)

@@ -16,13 +16,10 @@ from raft.driver import DriverSettings
 from raft.elections import OPEN_ELECTIONS_MAX
 from raft.group import RaftGroup
 from raft.timers import TimerKind
-from tests.unit.raft.stage import GROUP, Machine, Stage
+from tests.unit.raft.stage import DEPOSED, GROUP, Machine, Stage
 from wal.entry import META_GROUP, Entry, EntryKind, group_id
 from wal.journal.recovery import VOTE_UNKNOWN
 from wal.settings import WalSettings
-
-DEPOSED = Message(MessageType.VOTE, 3, 1, 9, 100, 9, transfer=True)
-"""A vote request of a newer term, from a candidate with a longer log."""
 
 
 def entry(index: int) -> Entry:

@@ -7,21 +7,9 @@ from itertools import pairwise
 import pytest
 
 from raft.api import Lane
-from raft.core.message import Message, MessageType
+from raft.core.message import MessageType
 from raft.driver import DriverSettings
-from raft.peer import Timing
-from tests.unit.raft.stage import Stage
-
-TIMING = Timing()
-
-
-def follow(stage: Stage, milliseconds: int) -> None:
-    stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 1), beat=1)
-    for elapsed_ms in range(milliseconds):
-        if elapsed_ms % TIMING.beat_interval == 0:
-            stage.respond(3, beat=stage.driver.peers[3].beat)
-            stage.beat(2, 2 + elapsed_ms)
-        stage.advance(1)
+from tests.unit.raft.stage import TIMING, Stage, follow
 
 
 def test_it_wakes_up_only_to_send_heartbeats(stage: Stage) -> None:

@@ -8,8 +8,7 @@ from raft.api import Lane
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
 from raft.timers import TimerKind
-from tests.unit.raft.stage import GROUP, Stage
-from tests.unit.raft.test_driver import DEPOSED
+from tests.unit.raft.stage import DEPOSED, GROUP, Stage
 
 
 class TestLosingLeadership:

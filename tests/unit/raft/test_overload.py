@@ -13,8 +13,7 @@ from raft.promises import PROMISE_MS_MAX, PromiseFile, Promises
 from raft.slack import Slack
 from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
-from tests.unit.raft.stage import Stage
-from tests.unit.raft.test_idle import follow
+from tests.unit.raft.stage import Stage, follow
 from wal.filesystem import read_file, write_durably
 
 TIMEOUT = 1000

@@ -11,7 +11,7 @@ from cli.ctl.output import yaml_lines
 from cli.ctl.records import LineParser
 from gateway.registry.errors import DataError
 from tests.unit.registry.harness import record
-from tests.unit.registry.test_formats import P3, codec, parse
+from tests.unit.registry.schemas import P3, codec, parse
 
 AMOUNT = {"type": "bytes", "logicalType": "decimal", "precision": 38, "scale": 18}
 

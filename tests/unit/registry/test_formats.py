@@ -4,7 +4,6 @@ import random
 from contextlib import suppress
 from decimal import Decimal
 from io import BytesIO
-from types import SimpleNamespace
 from uuid import UUID
 
 import fastavro
@@ -12,29 +11,11 @@ import pytest
 from jsonschema import Draft7Validator
 
 from chronik._kafka.client import exact_json
-from gateway.registry.codec import Codec
 from gateway.registry.errors import DataError, RegistryError
-from gateway.registry.formats.parsing import Parser, sketch
-from gateway.registry.schema import Reference, Schema
+from gateway.registry.formats.parsing import sketch
+from gateway.registry.schema import Schema
 from tests.unit.registry.harness import record, text
-
-P3 = 'syntax = "proto3"; '
-
-
-def parse(kind, schema, imports={}):  # noqa: B006
-    parser = Parser(lambda subject, _: Schema(schema_type=kind, schema=text(imports[subject])))
-    parsed = parser.parse(Schema(schema_type=kind, schema=text(schema), references=tuple(Reference(name, name, 1) for name in imports)))
-    parsed.check_new()
-    return parsed
-
-
-def codec(kind, schema):
-    stored = Schema(id=1, schema_type=kind, schema=text(schema))
-    return Codec(SimpleNamespace(parser=Parser(None), by_id=lambda _: stored, by_guid={str(UUID(int=5)): stored}.get))
-
-
-def enum(*symbols, **more):
-    return {"type": "enum", "name": "E", "symbols": symbols, **more}
+from tests.unit.registry.schemas import EVERYTHING, P3, VALUE, codec, enum, parse
 
 
 def closed(**properties):
@@ -188,19 +169,7 @@ def test_protobuf_data_names_its_message():
     assert proto.decode(b"plain text") is None
 
 
-PRICE = {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}
-EVERYTHING = record(n="long", b="bytes", p=PRICE, o=["null", "string"], u=["int", "long"], e=enum("A", "B"), d="double")
 EVERYTHING["fields"].append({"name": "m", "type": {"type": "map", "values": {"type": "array", "items": "boolean"}}})
-VALUE = {
-    "n": -(2**63),
-    "b": "\xff",
-    "p": "-1234567890123456789012345678.90",
-    "o": "é",
-    "u": {"long": 1},
-    "e": "B",
-    "d": "Infinity",
-    "m": {"k": [True]},
-}
 
 
 def test_avro_data_is_what_fastavro_writes():

@@ -10,7 +10,7 @@ from gateway.registry.formats import parsing, protobuf
 from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema
 from tests.unit.registry.harness import Api, record, text
-from tests.unit.registry.test_formats import P3, parse
+from tests.unit.registry.schemas import P3, parse
 
 
 def test_avro_comments_make_no_new_version():

@@ -6,7 +6,7 @@ import pytest
 
 from broker.partition.cleaning.work import SegmentCleaner
 from broker.replicas.retention import Retention
-from tests.unit.replicas.test_cleaning import GROUP, Node
+from tests.unit.replicas.compacted import GROUP, Node
 
 
 def dirty_node() -> Node:

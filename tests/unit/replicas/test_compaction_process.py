@@ -18,7 +18,7 @@ from broker.io.environment import start_compaction
 from broker.io.helper import HelperProcess
 from broker.partition.cleaning import remote
 from broker.replicas.cleaning import RETRY_MS
-from tests.unit.replicas.test_cleaning import GROUP, Node, filled
+from tests.unit.replicas.compacted import GROUP, Node, filled
 from tests.unit.wal.helpers import settle
 from wal.filesystem import RealFileSystem
 from wal.tools.faults import ENVIRONMENT

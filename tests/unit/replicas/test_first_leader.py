@@ -8,7 +8,7 @@ from broker.metadata.leaders import LeaderTable
 from broker.replicas.table import LEASE_CHECK_MS
 from raft.core.core import Role
 from raft.wire import LeaderNews
-from tests.unit.replicas.test_table import GROUP, World
+from tests.unit.replicas.table_world import GROUP, World
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from broker.metadata.levels import LARGE_BATCHES
 from broker.replicas.large_batches import NO_SPACE, LargeBatches, space_error
 from chronik._kafka.errors import ErrorCode
 from tests.unit.wal.helpers import add
-from tests.unit.wal.test_full_disk import RESERVE, SETTINGS, Disk
+from tests.unit.wal.small_disk import RESERVE, SETTINGS, Disk
 from wal.troubles import Troubles
 
 

@@ -17,8 +17,7 @@ from broker.replicas.reassignment import METHOD_IS_MEMBER
 from broker.replicas.repair import RETRY_MS, DamagedFiles, KeepFiles, Repair
 from raft.core.membership import decode, encode, simple
 from raft.core.replica_id import replica_of
-from tests.unit.metadata.support import brokers, image_of, topic_id
-from tests.unit.metadata.test_group import Disk
+from tests.unit.metadata.support import Disk, brokers, image_of, topic_id
 from wal.entry import Entry, group_id
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore

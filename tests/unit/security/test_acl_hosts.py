@@ -9,8 +9,8 @@ from broker.security.acl_hosts import can_match, host_key
 from broker.security.acls import Rights, Rules
 from chronik._kafka.security.acls import Operation, Permission, Resource
 from tests.examples import examples
-from tests.property.test_acls import by_resource
-from tests.unit.metadata.test_acls import acl
+from tests.unit.metadata.acls import acl
+from tests.unit.security.support import by_resource
 
 
 @pytest.mark.parametrize(

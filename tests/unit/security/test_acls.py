@@ -2,47 +2,15 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
 from random import Random
-from types import FrameType
-from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.security.acl_table import AclTable
-from broker.security.acls import AclKey, Prefixes, Rights, Rules
+from broker.security.acls import Prefixes, Rights, Rules
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
-
-
-def steps(work: Callable[[], object]) -> int:
-    """How many lines of Python `work` runs. Unlike time, it does not depend on the machine."""
-    count = 0
-
-    def trace(_frame: FrameType, event: str, _argument: Any) -> Any:
-        nonlocal count
-        count += event == "line"
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        work()
-    finally:
-        sys.settrace(before)
-    return count
-
-
-def rules(*acls: Acl) -> Rules:
-    found: dict[AclKey, list[Acl]] = {}
-    for acl in acls:
-        found.setdefault((acl.resource, acl.pattern, acl.name), []).append(acl)
-    return Rules({key: tuple(listed) for key, listed in found.items()})
-
-
-def acl(user: str, name: str, pattern: Pattern = Pattern.LITERAL, permission: Permission = Permission.ALLOW) -> Acl:
-    return Acl(Resource.TOPIC, name, pattern, f"User:{user}", "*", Operation.WRITE, permission)
+from tests.unit.security.support import acl, rules, steps
 
 
 def test_rights_of_thousands_of_others_to_the_same_topics_cost_nothing() -> None:

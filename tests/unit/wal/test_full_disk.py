@@ -7,65 +7,16 @@ from random import Random
 
 import pytest
 
-from chronik._base.errors import DiskFullError, TemporaryError, WalError
+from chronik._base.errors import DiskFullError, WalError
 from cli.exits import Exit, explain
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store, payloads
+from tests.unit.wal.small_disk import RESERVE, SETTINGS, Disk
 from wal.api import AppliedState
 from wal.entry import Buffer, group_id
 from wal.logs.store import WalStore
-from wal.settings import WalSettings
 
-RESERVE = 128 << 10
-SETTINGS = replace(SMALL, reserve_bytes=RESERVE)
 ONE_SEGMENT = replace(SETTINGS, segment_bytes=1 << 20)
-
-
-class Disk:
-    """A store on a disk with `free_bytes` of space."""
-
-    def __init__(self, free_bytes: int, settings: WalSettings = SETTINGS) -> None:
-        self.fs = MemoryFileSystem(Random(1))
-        self.fs.mkdir("/")
-        self.fs.faults.free_bytes = free_bytes
-        self.store = open_store(self.fs, settings)
-        self.log = self.store.create_group(group_id(bytes(16), 0), "topic", b"voters")
-        self.log.capture_state = lambda: AppliedState(self.log.committed_index, b"state")
-        self.refused: list[TemporaryError] = []
-        self.work()
-
-    def work(self, steps: int = 12) -> None:
-        """Run flushes and background jobs; jobs without space are retried."""
-        for _ in range(steps):
-            flush, background = self.store.next_flush(), self.store.next_background()
-            if flush is not None:
-                flush.run()
-                flush.complete()
-            self.log.advance_commit(self.log.flushed_index)
-            if background is not None:
-                try:
-                    background.run()
-                except TemporaryError as error:
-                    self.refused.append(error)
-                else:
-                    background.complete()
-
-    def fill(self) -> None:
-        """Append entries until they are refused."""
-        for _ in range(1000):
-            if self.store.disk_full:
-                return
-            add(self.log, 4, 1000)
-            self.work()
-        raise AssertionError("the disk does not get full")
-
-    def segment_bytes(self) -> int:
-        return sum(self.fs.size(path) for path in self.fs.paths() if path.endswith(".log"))
-
-    def free(self) -> int:
-        found = self.fs.faults.free_bytes
-        assert found is not None
-        return found
 
 
 def test_a_piece_that_would_reach_into_the_reserve_waits_for_the_space_that_it_names() -> None:

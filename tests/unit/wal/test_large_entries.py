@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle, write
-from tests.unit.wal.test_full_disk import RESERVE, Disk
+from tests.unit.wal.small_disk import RESERVE, Disk
 from wal.entry import group_id
 from wal.settings import WIDE
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
-from tests.unit.wal.test_rewriting import Change, rewrite, rolled
+from tests.unit.wal.segments import Change, rewrite, rolled
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import GroupRecord
 from wal.entry import group_id

@@ -17,8 +17,7 @@ from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
 from tests.examples import examples
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_store, open_store, settle, write
-from tests.unit.wal.test_rewriting import Change, Same, positions, rewrite, rolled
-from tests.unit.wal.test_rolling import commit, follow, start
+from tests.unit.wal.segments import Change, Same, commit, follow, positions, rewrite, rolled, start
 from wal.entry import RANGE, Entry, EntryKind, group_id, range_entry
 from wal.filesystem import read_file
 from wal.logs.directory import mark_for_ranges

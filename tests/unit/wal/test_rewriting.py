@@ -13,81 +13,16 @@ import pytest
 from chronik._base.errors import DiskFullError
 from tests.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 from tests.simulation.files import PowerCut, SimFileSystem, count_changes
-from tests.unit.wal.helpers import GROUP, SMALL, add, make_entry, new_store, open_store, payloads, settle
-from tests.unit.wal.test_rolling import commit, follow, read_start, segment_files, start
+from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
+from tests.unit.wal.segments import Change, Same, commit, follow, positions, read_start, rewrite, rolled, segment_files, start
 from wal.api import StartState
-from wal.entry import Buffer, EntryKind
+from wal.entry import EntryKind
 from wal.gaps import ENTRIES_MAX
 from wal.logs.group_log import GroupLog
-from wal.logs.store import WalStore
 from wal.logs.trash import TrashJob
 from wal.segments.rewriting import Order, RewriteJob
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
-
-
-class Change:
-    """A rewrite that empties the entries whose first record is not in `kept`, and shortens the others."""
-
-    def __init__(self, kept: Callable[[int], bool] = lambda offset: False) -> None:
-        self.kept = kept
-        self.states: list[bytes] = []
-
-    def begin(self, state: bytes) -> None:
-        self.states.append(state)
-
-    def is_outdated(self, command: Buffer) -> bool:
-        return False
-
-    def payload(self, base_offset: int, payload: Buffer) -> Buffer:
-        return bytes(payload[:4]) if self.kept(base_offset) else b""
-
-
-class Same(Change):
-    def payload(self, base_offset: int, payload: Buffer) -> Buffer:
-        return payload
-
-
-def rolled(fs: MemoryFileSystem | None = None) -> tuple[MemoryFileSystem, WalStore, GroupLog]:
-    """Three sealed segments with ten data entries and a command each, and an active one. All but the first begin with a state."""
-    if fs is None:
-        fs, store, log = new_store()
-    else:
-        fs.mkdir("/")
-        store = open_store(fs)
-        log = store.create_group(GROUP, "topic", b"voters")  # type: ignore[assignment]
-        settle(store)
-    follow(log)
-    for _ in range(3):
-        add(log, 5)
-        log.append([make_entry(log, b"command", kind=EntryKind.COMMAND)])
-        commit(store, log, 5)
-        settle(store)
-        start(log)
-        settle(store)
-    commit(store, log, 3)
-    settle(store)
-    return fs, store, log
-
-
-def rewrite(log: GroupLog, first: int, stop: int, change: Change) -> bool:
-    job = log.sealed.rewrite_job(first, stop, change)
-    assert job is not None
-    while not job.step():
-        pass
-    return job.complete()
-
-
-def positions(log: GroupLog) -> list[tuple[int, int, int, int, int]]:
-    """Everything about the entries but their payloads."""
-    found: list[tuple[int, int, int, int, int]] = []
-    low = log.first_index
-    while low <= log.last_index:
-        job = log.read_job(low, 5000)
-        job.run()
-        found += [(entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count) for entry in job.entries]
-        low = job.entries[-1].index + 1
-    return found
 
 
 def test_only_payloads_change() -> None:

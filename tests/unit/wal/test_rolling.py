@@ -9,7 +9,8 @@ import pytest
 
 from chronik._base.errors import DamageError, DiskFullError, InvariantError
 from tests.memory_filesystem import MemoryFileSystem
-from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle, write
+from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, make_entry, new_store, open_store, payloads, settle, write
+from tests.unit.wal.segments import commit, follow, read_start, segment_files, start, state_at
 from wal.api import AppliedState, StartState
 from wal.entry import EntryKind, group_id
 from wal.filesystem import read_file
@@ -18,36 +19,6 @@ from wal.logs.jobs import WriteBehindJob
 from wal.logs.store import WalStore
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
-
-
-def state_at(index: int) -> AppliedState:
-    return AppliedState(index, b"state %d" % index)
-
-
-def follow(log: GroupLog) -> None:
-    """A state machine that has applied everything that is committed."""
-    log.capture_state = lambda: state_at(log.committed_index)
-
-
-def commit(store: WalStore, log: GroupLog, count: int) -> None:
-    add(log, count)
-    while log.flushed_index < log.last_index:
-        flush(store)
-    log.advance_commit(log.last_index)
-
-
-def start(log: GroupLog) -> None:
-    assert log.start_segment(state_at(log.committed_index))
-
-
-def read_start(log: GroupLog) -> StartState | None:
-    job = log.start_state_job()
-    job.run()
-    return job.found
-
-
-def segment_files(fs: MemoryFileSystem) -> list[str]:
-    return [path.rpartition("/")[2] for path in fs.paths() if path.endswith(".log")]
 
 
 def rolled() -> tuple[MemoryFileSystem, WalStore, GroupLog]:

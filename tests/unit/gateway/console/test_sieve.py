@@ -15,7 +15,7 @@ from gateway.console.paging import Pager
 from gateway.live.filters import clues_of, parse_filter
 from tests.examples import examples
 from tests.unit.registry.harness import record
-from tests.unit.registry.test_formats import codec
+from tests.unit.registry.schemas import codec
 
 SCHEMA = record(text="string", number="long", state={"type": "enum", "name": "E", "symbols": ["OPEN", "SHUT"]})
 TEXTS = ["Zürich", "zurich", "\N{KELVIN SIGN}ilo", "kilo", "TAXİ", "a b", "", "x" * 200, "12", "open"]

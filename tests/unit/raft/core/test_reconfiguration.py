@@ -8,7 +8,7 @@ from raft.core.core import Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from tests.unit.raft.core.cluster import Cluster, elected
-from tests.unit.raft.core.test_paper import append, entries, follower
+from tests.unit.raft.core.messages import append, entries, follower
 
 
 def test_no_change_before_an_entry_of_the_term_is_committed() -> None:

@@ -11,7 +11,7 @@ from raft.core.message import Message, MessageType
 from raft.core.progress import ProgressState
 from tests.memory_log import MemoryLog
 from tests.unit.raft.core.cluster import LIMITS, Cluster, elected
-from tests.unit.raft.core.test_paper import append, entries, follower, outgoing
+from tests.unit.raft.core.messages import append, entries, follower, outgoing
 
 
 def test_a_vote_is_sent_only_when_durable() -> None:

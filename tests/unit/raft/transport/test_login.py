@@ -13,7 +13,7 @@ from raft.transport.introspection import HEALTH_SERVICE, REFLECTION_SERVICES
 from raft.transport.login import ChannelLogin
 from raft.transport.options import CALL_METHOD, REFUSED_CODE, RemoteError
 from tests.unit.raft.transport.harness import CONFIG, connected, introduce
-from tests.unit.raft.transport.test_snapshots import send, sender_and_receiver
+from tests.unit.raft.transport.transfers import send, sender_and_receiver
 
 LOGIN = {"login": ("node", "right"), "passwords": {"node": "right"}}
 SECURED = replace(CONFIG, **LOGIN)
