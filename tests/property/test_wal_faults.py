@@ -12,7 +12,7 @@ from crc32c import crc32c
 from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
 from tests.examples import examples
 from tests.memory_filesystem import Keep, MemoryFileSystem
-from tests.simulation.files import PowerCut, SimFileSystem, count_changes
+from tests.unit.wal.power_cuts import moments
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import Entry, EntryKind, GroupId, group_id
@@ -187,14 +187,10 @@ def check_recovered(store: WalStore, known: Known) -> None:
 @pytest.mark.parametrize("once", [False, True])
 @pytest.mark.slow
 def test_power_cut_at_every_step_recovers(keep: Keep, once: bool) -> None:
-    total = count_changes(lambda fs: session(fs, Known(), once=once))
-    assert total > 400
-    for fuse in range(0, total, 3 if keep == "random" else 7):
-        fs = SimFileSystem(Random(1), fuse)
-        known = Known()
-        with pytest.raises(PowerCut):
-            session(fs, known, once=once)
-        fs.fuse = None
+    noted = Known()
+    cuts = moments(lambda fs: session(fs, noted, once=once), noted, step=3 if keep == "random" else 7)
+    assert cuts[-1][0] > 400
+    for fuse, fs, known in cuts:
         fs.crash(Random(fuse), keep)
         store = WalStore.open(fs, "/d/n", SETTINGS)
         check_recovered(store, known)

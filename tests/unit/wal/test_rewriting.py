@@ -12,8 +12,9 @@ import pytest
 
 from chronik._base.errors import DiskFullError
 from tests.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
-from tests.simulation.files import PowerCut, SimFileSystem, count_changes
+from tests.simulation.files import count_changes
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
+from tests.unit.wal.power_cuts import moments
 from tests.unit.wal.segments import Change, Same, commit, follow, positions, read_start, rewrite, rolled, segment_files, start
 from wal.api import StartState
 from wal.entry import EntryKind
@@ -273,20 +274,17 @@ def compacting(fs: MemoryFileSystem, rewrite: Callable[[GroupLog, int, int, Chan
     settle(store)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rewrite", [rewrite, rewrite_elsewhere])
 @pytest.mark.parametrize("keep", ["none", "random", "all"])
 def test_power_cut_leaves_the_old_segments_or_the_new_ones(keep: Keep, rewrite: Callable[[GroupLog, int, int, Change], bool]) -> None:
     first = count_changes(rolled)
     _, _, log = rolled()
     old, places = payloads(log), positions(log)
-    total = count_changes(lambda fs: compacting(fs, rewrite))
-    assert total > first + 60
+    cuts = moments(lambda fs: compacting(fs, rewrite), first=first)
+    assert len(cuts) > 60
     seen: set[int] = set()
-    for fuse in range(first, total):
-        fs = SimFileSystem(Random(1), fuse)
-        with pytest.raises(PowerCut):
-            compacting(fs, rewrite)
-        fs.fuse = None
+    for fuse, fs, _ in cuts:
         fs.crash(Random(fuse), keep)
         store = open_store(fs)
         log = store.groups[GROUP]  # type: ignore[assignment]
