@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.path_costs.many_groups import Cluster
 
 
+@pytest.mark.slow
 def test_all_groups_get_leaders_after_creation_and_after_the_loss_of_a_node() -> None:
     cluster = Cluster(500, 1.0)
     cluster.create()
@@ -17,6 +20,7 @@ def test_all_groups_get_leaders_after_creation_and_after_the_loss_of_a_node() ->
     assert all(returned[group].applied == cluster.nodes[leader].machines[group].applied for group, leader in cluster.led.items())
 
 
+@pytest.mark.slow
 def test_former_leaders_are_elected_first_after_a_restart_of_all_nodes() -> None:
     """Otherwise the replicas of thousands of groups would have to wait long, so that they do not campaign against each other."""
     cluster = Cluster(1000, 0.0)

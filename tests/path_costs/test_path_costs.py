@@ -14,6 +14,7 @@ from tests.path_costs.counting import ROOT, CallCounter, Ledger, _Counted, place
 pytestmark = pytest.mark.interpreted("counts calls of Python functions, and rewrites sources")
 
 
+@pytest.mark.slow
 def test_no_path_costs_more_than_the_committed_figures() -> None:
     told = measure.too_much(measure.measure(), measure.load())
     if told:

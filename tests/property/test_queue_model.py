@@ -178,6 +178,7 @@ class Model:
         self.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TOPICS)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))])
 def test_every_job_is_accounted_for(kind, seed, monkeypatch):

@@ -502,6 +502,7 @@ def test_any_schedule_keeps_and_finally_flushes_entries_larger_than_a_journal_fi
     machine.readable()
 
 
+@pytest.mark.slow
 def test_any_schedule_keeps_entries_that_are_written_once(monkeypatch):
     seen = Counter()
 
@@ -529,6 +530,7 @@ def run_busy(seed):
     machine.readable()
 
 
+@pytest.mark.slow
 def test_any_schedule_keeps_a_log_of_many_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     assert sum(run_schedule(seed, 250, MANY_SEGMENTS).merged for seed in range(30)) > 20

@@ -210,6 +210,7 @@ def test_checksum_covers_cluster_and_sender() -> None:
         decode_batch(memoryview(official.SerializeToString()))
 
 
+@pytest.mark.slow
 def test_memory_is_in_proportion_to_the_message() -> None:
     """Empty entries are the worst that can be sent: 40 bytes each. And a claimed size alone allocates nothing."""
     rows = b"".join(row(kind=0, index=i + 1) for i in range(50_000))

@@ -27,6 +27,7 @@ def test_every_released_value_of_a_key_is_accepted():
                 assert (settings.values[name] != value) == bool(settings.warnings), name
 
 
+@pytest.mark.slow
 def test_every_released_value_of_a_kafka_setting_is_accepted():
     for name, values in RELEASED["kafka"].items():
         for value in values:

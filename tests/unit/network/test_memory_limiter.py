@@ -91,6 +91,7 @@ def resident_peak() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="allocators differ")
 def test_incomplete_requests_take_no_more_memory_than_is_counted() -> None:
     script = f"from {__name__} import growth_with_incomplete_requests as growth; print(growth())"

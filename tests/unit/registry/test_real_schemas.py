@@ -79,6 +79,7 @@ def test_the_normal_form_sorts_fields_and_does_not_count_maps():
     assert [one.decode(b"\4\0\2")[1] for one in (source, normal)] == ["M.X", "M.Y"]
 
 
+@pytest.mark.slow
 def test_recursive_unions_are_compared():
     def tree(count):
         return parse("JSON", {"anyOf": [{"type": "object", "properties": {"next": {"$ref": "#"}, "op": {"const": one}}} for one in range(count)]})
