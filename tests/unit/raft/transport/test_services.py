@@ -19,12 +19,13 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
-from raft.transport import generate, options
+from raft.transport import options
 from raft.transport.options import RemoteError
 from raft.transport.services import GroupStatus, JoinRequest, JoinResponse
 from tests.conditions import until
 from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, Node
+from tools import grpc_code
 from wal.entry import META_GROUP, META_TOPIC_ID, GroupId, group_id
 
 MakeNode = Callable[..., Node]
@@ -225,10 +226,10 @@ async def test_health_is_serving_until_the_node_stops(node: tuple[Node, Inspecto
 @pytest.mark.interpreted("the wheel has no .proto files")
 def test_the_generated_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("grpc_tools")
-    if f"grpcio-tools=={version('grpcio-tools')}" not in (generate.ROOT / "pyproject.toml").read_text():
+    if f"grpcio-tools=={version('grpcio-tools')}" not in (grpc_code.ROOT / "pyproject.toml").read_text():
         pytest.skip("made by another version of the compiler")
-    assert generate.main(["--check"]) == 0
-    assert generate.main(["--wrong"]) == 2
+    assert grpc_code.main(["--check"]) == 0
+    assert grpc_code.main(["--wrong"]) == 2
     assert "usage" in capsys.readouterr().err
 
 
