@@ -18,9 +18,9 @@ from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
     cached_by_name,
-    case_name,
     cases,
     default_value,
+    each_version,
     from_ours,
     kafka_decode,
     kafka_encode,
@@ -31,14 +31,14 @@ from tests.unit.protocol.oracles import (
 )
 from tools.codec import kafka_json
 
-ALL = cases([*SERVED, *NEXT_KEYS, *KIO_KEYS])
-SERVED_CASES = some(cases(SERVED))
+KEYS = [*SERVED, *NEXT_KEYS, *KIO_KEYS]
+CASES = st.deferred(lambda: st.sampled_from(cases(KEYS)))
 FROM_KAFKA = {schema.name: schema.versions for schema in kafka_json.messages()}
 DEADLINE = settings(deadline=None)
 
 
 @DEADLINE
-@given(st.sampled_from(ALL), st.randoms(use_true_random=False))
+@given(CASES, st.randoms(use_true_random=False))
 def test_round_trip(case, source):
     schema, version = case
     of = layout(schema, version)
@@ -71,7 +71,7 @@ def decode(schema, version, data) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("schema", "version"), SERVED_CASES, ids=case_name)
+@each_version(SERVED)
 def test_every_truncation_is_refused(schema, version):
     encoded = sample(schema, version)
     assert our_class(schema).decode(encoded, 0, version)[1] == len(encoded)
@@ -80,13 +80,13 @@ def test_every_truncation_is_refused(schema, version):
 
 
 @DEADLINE
-@given(st.sampled_from(ALL), st.binary(max_size=200))
+@given(CASES, st.binary(max_size=200))
 def test_random_bytes(case, data):
     decode(*case, data)
 
 
 @DEADLINE
-@given(st.sampled_from(ALL), st.data())
+@given(CASES, st.data())
 def test_damaged_messages(case, data):
     schema, version = case
     damaged = bytearray(sample(schema, version))
@@ -115,7 +115,7 @@ def peak_while_decoding(schema, version, data) -> int:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize(("schema", "version"), SERVED_CASES, ids=case_name)
+@each_version(SERVED)
 def test_announced_counts_allocate_nothing(schema, version):
     """The largest count and length at every position of a message: memory stays in proportion to the actual bytes."""
     encoded = sample(schema, version)
@@ -167,7 +167,7 @@ def smallest_scalar(field):
 
 def test_memory_is_in_proportion_to_the_request():
     """With correct counts and as many elements as fit."""
-    newest = {schema.name: (schema, version) for schema, version in ALL if schema.name.endswith("Request")}
+    newest = {schema.name: (schema, version) for schema, version in cases(KEYS) if schema.name.endswith("Request")}
     for schema, version in some(list(newest.values())):
         of = layout(schema, version)
         for tree in with_long_arrays(of, 1000):

@@ -17,7 +17,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from chronik._kafka.protocol.api_table import SERVED
+from tests.examples import some
 from tools.codec.catalogue import GENERATED, Pair, generate, load
 from tools.codec.schema import EMPTY_STRUCT, Field, MessageSchema, StructLayout, layout_of
 
@@ -83,8 +86,18 @@ def cases(keys: Any) -> list[tuple[MessageSchema, int]]:
     return found
 
 
-def case_name(value: Any) -> str:
-    return value.name if isinstance(value, MessageSchema) else f"v{value}"
+def each_version(keys: Any) -> Callable[[Callable[[MessageSchema, int], None]], Any]:
+    """Make a test for each of `keys` from `check(schema, version)`. The catalogue takes seconds to load, so the collection does without it."""
+
+    def decorate(check: Callable[[MessageSchema, int], None]) -> Any:
+        @pytest.mark.parametrize("key", keys)
+        def test(key: int) -> None:
+            for schema, version in some(cases([key])[::-1]):
+                check(schema, version)
+
+        return test
+
+    return decorate
 
 
 @cached_by_name

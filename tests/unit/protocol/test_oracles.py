@@ -5,15 +5,12 @@ from __future__ import annotations
 import random
 import zlib
 
-import pytest
-
 from chronik._kafka.protocol.api_table import SERVED
-from tests.examples import some
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
-    case_name,
     cases,
+    each_version,
     from_ours,
     kafka_decode,
     kafka_encode,
@@ -33,7 +30,7 @@ ONLY_IN_JARS = {(18, 5), (28, 6), (42, 3), (88, 1), (89, 1), (93, 0), (94, 0)}
 SAMPLES = 4
 
 
-@pytest.mark.parametrize(("schema", "version"), some(cases([*SERVED, *NEXT_KEYS, *KIO_KEYS])), ids=case_name)
+@each_version([*SERVED, *NEXT_KEYS, *KIO_KEYS])
 def test_round_trip_with_both_oracles(schema, version):
     of = layout(schema, version)
     source = random.Random(zlib.crc32(f"{schema.name} {version}".encode()))

@@ -15,16 +15,11 @@ from chronik._kafka.protocol.api_table import SERVED
 from chronik._kafka.protocol.message import Structure
 from cli.testing.faults import error_response, failed_topics
 from tests.examples import some
-from tests.unit.protocol.oracles import case_name, cases, layout, random_tree, to_ours
+from tests.unit.protocol.oracles import catalogue, layout, random_tree, to_ours
 
 METADATA = 3
 ERROR = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 SERVED_VERSIONS = {api.key: range(api.versions[0], api.versions[1] + 1) for api in SERVED_APIS.values()}
-REQUESTS = [
-    (schema, version)
-    for schema, version in cases(SERVED)
-    if schema.name.endswith("Request") and schema.api_key != METADATA and version in SERVED_VERSIONS[schema.api_key]
-]
 
 
 def codes(value: Any) -> set[int]:
@@ -37,8 +32,14 @@ def codes(value: Any) -> set[int]:
     return {content for name, content in fields.items() if name.endswith("error_code")}.union(*(codes(content) for content in fields.values()))
 
 
-@pytest.mark.parametrize(("schema", "version"), some(REQUESTS), ids=case_name)
-def test_an_error_response_contains_the_error(schema: Any, version: int) -> None:
+@pytest.mark.parametrize("key", [key for key in SERVED if key != METADATA])
+def test_an_error_response_contains_the_error(key: int) -> None:
+    request, _ = catalogue()[key]
+    for version in some(SERVED_VERSIONS[key][::-1]):
+        check_error_response(request, version)
+
+
+def check_error_response(schema: Any, version: int) -> None:
     """Checks several random requests, because a request without topics or groups has no place for an error."""
     of = layout(schema, version)
     found: set[int] = set()
