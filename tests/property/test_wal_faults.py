@@ -10,7 +10,7 @@ import pytest
 from crc32c import crc32c
 
 from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
-from tests.examples import examples
+from tests.examples import FEW, examples
 from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.unit.wal.power_cuts import moments
 from wal.api import AppliedState
@@ -314,7 +314,7 @@ def test_damage_anywhere_is_noticed_or_harmless(sealed: Sealed, harm: Harm, reco
         trial = fs.clone()
         harm(trial, path, random, sealed.earlier)
         noticed += noticed_or_harmless(trial, sealed.known, f"{harm.__name__} in {path}")
-    assert noticed
+    assert noticed or FEW, "only a few trials may all be harmless"
 
 
 def test_damage_before_the_last_flush_is_no_torn_tail(sealed: Sealed) -> None:

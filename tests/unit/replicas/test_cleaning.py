@@ -350,7 +350,7 @@ def test_compaction_that_falls_behind_no_longer_slows_down(monkeypatch: pytest.M
     allowed: list[float] = []
     monkeypatch.setattr("broker.partition.cleaning.cleaner.HELPER_BYTES", 0)
     monkeypatch.setattr(Node, "start_helper", Inside)
-    monkeypatch.setitem(globals(), "Helper", partial(Helper, allow_rests=allowed.append))
+    monkeypatch.setattr("tests.unit.replicas.compacted.Helper", partial(Helper, allow_rests=allowed.append))
     node = filled(min_cleanable_ratio=0.0)
     for new_records in (True, True, True, True, False, True):
         if new_records:
