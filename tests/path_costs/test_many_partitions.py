@@ -20,6 +20,7 @@ def wake_ups(nodes: Nodes) -> int:
     return nodes.scheduler.events - before
 
 
+@pytest.mark.slow
 def test_idle_partitions_cause_no_messages_no_timers_and_no_periodic_work(nodes: Nodes) -> None:
     nodes.create(1)
     nodes.run(SECONDS)

@@ -63,6 +63,7 @@ async def test_every_form_of_probe_gets_the_true_status(port):
         assert {path: await port.ask(form.format(path), name == "a shell") for path in expected} == expected, name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent", ["", "GET /metr", "GET /health HTTP/1.1\r\nHost: a\r\n\r\n"])
 async def test_idle_connections_make_room(port, sent):
     for _ in range(CONNECTIONS_MAX + 10):
@@ -72,6 +73,7 @@ async def test_idle_connections_make_room(port, sent):
     assert await port.ask(KUBELET.format("/health/live")) == 200
 
 
+@pytest.mark.slow
 async def test_slow_requests_neither_keep_probes_out_nor_lose_their_connections(port):
     slow = [await port.send(KUBELET.format("/admin/groups")) for _ in range(CONNECTIONS_MAX // 2)]
     await until(lambda: len(port.waiting) == len(slow))

@@ -21,6 +21,7 @@ def test_median_and_range_of_rounds() -> None:
     assert shown(1.234, "cpu_s_per_gb") == "1.23 s/GB" and shown(3.0, "rounds") == "3"
 
 
+@pytest.mark.slow
 def test_results_are_saved_after_each_step_and_resumed(tmp_path: Path) -> None:
     path = tmp_path / "folder" / "run.json"
     first = Results(path, about_machine(["--other", "/somewhere/on/this/machine.py"]))

@@ -131,6 +131,7 @@ class TestImage:
         (entry,) = re.findall(r'^ENTRYPOINT \["/opt/chronik-image/(.+)"\]$', DOCKERFILE, re.MULTILINE)
         assert os.access(IMAGE / entry, os.X_OK)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("command", "output"),
         [
@@ -162,6 +163,7 @@ class TestImage:
         (tmp_path / "1/cmdline").write_text(command)
         assert runpy.run_path(str(IMAGE / "health.py"))["is_for_a_node"]({variable: "x"}, tmp_path) is expected
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
     def test_the_health_check_uses_no_proxy(self, status: int, code: int) -> None:
         asked = []

@@ -21,6 +21,7 @@ from cli.config.providers import with_provided
 from cli.ctl.contexts import addresses_of, http_addresses, path_of
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("keytool"), reason="needs Java")
 def test_a_store_of_keytool(tmp_path):
     path = tmp_path / "a.jks"

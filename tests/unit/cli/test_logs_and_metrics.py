@@ -185,6 +185,7 @@ print(after_peak - before, resident_mib() - before)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif("CS_GNU_LIBC_VERSION" not in os.confstr_names, reason="glibc only")
 def test_free_memory_between_used_blocks_is_returned():
     done = subprocess.run([sys.executable, "-c", PEAKS], cwd=ROOT, capture_output=True, text=True, check=True)

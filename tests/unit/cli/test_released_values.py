@@ -17,6 +17,7 @@ from raft.transport.snapshot import chunk_limit_bytes
 RELEASED = tomllib.loads(Path(__file__).with_name("released_values.toml").read_text())
 
 
+@pytest.mark.slow
 def test_every_released_value_of_a_key_is_accepted():
     for name, values in RELEASED["keys"].items():
         for value in values:

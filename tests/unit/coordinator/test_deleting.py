@@ -32,6 +32,7 @@ def begin_deletion(groups: Groups) -> Answer[None]:
     return answer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["request", "topic", "retention"])
 @pytest.mark.parametrize(("name_bytes", "count"), [(1, MANY), (32_000, 20)])
 def test_tombstones_are_written_in_small_batches(reason: str, name_bytes: int, count: int) -> None:
@@ -50,6 +51,7 @@ def test_tombstones_are_written_in_small_batches(reason: str, name_bytes: int, c
     assert len(groups.batches) >= 3 and max(map(len, groups.batches)) < 2 * STEP_BYTES
 
 
+@pytest.mark.slow
 def test_a_commit_waits_for_the_end_of_the_deletion() -> None:
     groups = with_offsets(MANY)
     answer = begin_deletion(groups)
@@ -59,6 +61,7 @@ def test_a_commit_waits_for_the_end_of_the_deletion() -> None:
     assert answer.values and groups.machine.fetchable("g") == {"t": [MANY - 1]}
 
 
+@pytest.mark.slow
 def test_a_transaction_that_ends_between_the_steps_does_not_keep_the_group() -> None:
     groups = with_offsets(MANY, producer=(42, 0))
     answer = begin_deletion(groups)
@@ -68,6 +71,7 @@ def test_a_transaction_that_ends_between_the_steps_does_not_keep_the_group() -> 
     assert answer.values and not groups.machine.state.entries
 
 
+@pytest.mark.slow
 def test_the_next_coordinator_deletes_the_rest_when_the_client_retries() -> None:
     groups = with_offsets(MANY)
     answer = begin_deletion(groups)
@@ -88,6 +92,7 @@ def test_subscriptions_are_decoded_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
     assert steps[-1].response == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ("u", 0): ErrorCode.NONE}
 
 
+@pytest.mark.slow
 def test_a_check_that_deletes_nothing_waits_for_no_append() -> None:
     """The group's heartbeats wait meanwhile."""
     groups = with_offsets(MANY)

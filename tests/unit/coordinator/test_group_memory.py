@@ -40,6 +40,7 @@ def rebalance(groups: Groups, number: int) -> None:
         assert groups.join(member=member, metadata=bytes((number, step)), **LONGEST).value.error is ErrorCode.NONE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cycle", [join_and_leave, get_an_id_and_leave, join_and_fail, rebalance])
 def test_a_cycle_of_requests_leaves_no_memory_behind(cycle: Callable[[Groups, int], None]) -> None:
     groups = Groups()

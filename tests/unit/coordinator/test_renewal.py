@@ -27,6 +27,7 @@ def newest(groups, start):
     return {one.key: (one.value, one.headers) for one in read_batches(b"".join(groups.batches)) if one.offset >= start}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True])
 def test_live_records_are_copied_unchanged_and_once(restart):
     groups = Groups()

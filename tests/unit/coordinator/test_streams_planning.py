@@ -62,6 +62,7 @@ def reassign(members, sizes, standbys):
     return [{copy.task for copy in member.target if copy.role is Role.ACTIVE} for member in members]
 
 
+@pytest.mark.slow
 def test_random_groups_are_balanced_spread_and_sticky():
     for seed in range(150):
         random, members = Random(seed), []

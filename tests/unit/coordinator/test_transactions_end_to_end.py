@@ -106,6 +106,7 @@ def test_mutant_no_marker_after_a_failover(monkeypatch: pytest.MonkeyPatch) -> N
     assert caught()
 
 
+@pytest.mark.slow
 def test_mutant_late_markers_are_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without request numbers, a delayed marker ends the next transaction of a producer that keeps its epoch."""
 
@@ -167,6 +168,7 @@ def test_mutant_no_epoch_bump(monkeypatch: pytest.MonkeyPatch) -> None:
     assert visible == ["late"], "without the epoch bump the late write is visible"
 
 
+@pytest.mark.slow
 def test_commit_survives_failover_at_every_step() -> None:
     """Fail over after every 5 ms of a commit, with and without the uncommitted entries."""
     for moment in range(0, 60, 5):

@@ -14,6 +14,7 @@ from tests.fuzz.typed import SERVED, typed
 from tests.fuzz.values import BEYOND, HONEST, STABLE, Known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", SERVED)
 def test_every_request_can_be_encoded_and_decoded(key: int) -> None:
     rng = Random(key)
@@ -47,6 +48,7 @@ def named(value: Any) -> set[str]:
     return set().union(*(named(getattr(value, name)) for name in getattr(type(value), "__slots__", ())))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [0, 19, 20, 21, 33, 37, 43, 44, 45])
 def test_destructive_requests_do_not_name_the_honest_clients_topics(key: int) -> None:
     rng = Random(key)

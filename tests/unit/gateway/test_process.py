@@ -30,6 +30,7 @@ async def test_all_waiting_connections_are_taken_in_one_turn(monkeypatch: pytest
     assert len(taken) == 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_byte", [b"\x89", b"\x00"], ids=["pings whose answers are not read", "empty fragments"])
 async def test_endless_frames_end_the_connection(first_byte: bytes) -> None:
     connection = Connection(Config(lambda _scope, _receive, _send: asyncio.sleep(0), interface="asgi3", log_config=None), ServerState(), {})

@@ -106,6 +106,7 @@ async def test_a_failed_poll_moves_no_position(proxy, monkeypatch):
     assert [await consumer.position(one) for one in (PLACE, other)] == [3, 5]
 
 
+@pytest.mark.slow
 async def test_a_deletion_makes_room_below_the_limit(proxy):
     client, _ = proxy
     statuses = [(await client.post("/consumers/g", json={})).status_code for _ in range(instances.INSTANCES_MAX)]

@@ -28,6 +28,7 @@ def test_a_turn_ends_after_a_long_search(world: World, monkeypatch: pytest.Monke
     assert len(flat(decode_answer(*client.answers(), sent, FetchResponse, 8))) == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["memory", "disk", "disk, more than expected"])
 def test_requests_of_several_turns_together_stay_within_the_memory_budget(world: World, monkeypatch: pytest.MonkeyPatch, source: str) -> None:
     partition, budget = log(world), world.services.budget
@@ -89,6 +90,7 @@ def partitions_in_responses(asked: list[tuple[Client, int]]) -> list[int]:
     return [len(flat(decode_answer(answer, sent, FetchResponse, 8))) for client, sent in asked for answer in client.answers()]
 
 
+@pytest.mark.slow
 def test_requests_that_wait_leave_room_for_the_state_of_those_that_find_records(world: World) -> None:
     """900 waiting requests of 24 KB took 300 MB."""
     world.services.budget.limit_bytes = 8 * 10 * 1_000 * PARTITION_BYTES
@@ -106,6 +108,7 @@ def test_requests_that_wait_leave_room_for_the_state_of_those_that_find_records(
     assert not world.services.open_fetches.used_bytes
 
 
+@pytest.mark.slow
 def test_the_state_of_requests_that_read_is_limited_and_excludes_no_smaller_ones(world: World) -> None:
     world.services.budget.limit_bytes = 8 * 10 * 1_000 * PARTITION_BYTES
     put(log(world), b"a")

@@ -72,6 +72,7 @@ async def test_merged_responses_have_a_limit_of_elements(monkeypatch: pytest.Mon
     assert "the response takes too much memory" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [7, 8])
 async def test_all_offsets_of_a_large_group(version: int) -> None:
     world = GroupWorld()

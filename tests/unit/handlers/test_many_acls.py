@@ -15,6 +15,7 @@ ANY = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation",
 OF_U1 = {**ANY, "resource_name_filter": None, "host_filter": None, "principal_filter": "User:u1"}
 
 
+@pytest.mark.slow
 async def test_they_need_new_nodes_and_are_deleted_in_parts():
     world = TokenWorld()
     world.enforce(*(allow(Operation.READ, Resource.TOPIC, f"t{number}", f"u{number % 10}") for number in range(AT_ONCE_MAX)))

@@ -85,6 +85,7 @@ async def test_errors(world):
     assert Pusher(world).wanted.requested_metrics == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "value", "kept"), [("SERIES_MAX", 700, 700), ("CLIENTS_MAX", 2, 2 * otlp.POINTS_MAX)])
 async def test_limits_cut_pushes(world, monkeypatch, limit, value, kept):
     monkeypatch.setattr(store, limit, value)

@@ -91,6 +91,7 @@ def test_a_request_with_a_name_that_is_too_long_gets_no_fetch_session(world: Wor
     assert client.call(fetch(range(1), epoch=0), FetchResponse, 11).session_id != 0
 
 
+@pytest.mark.slow
 def test_the_metadata_cache_is_limited_in_bytes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "CACHE_BYTES_MAX", 10_000)
     client = world.client()

@@ -128,6 +128,7 @@ def test_an_added_partition_is_read_from_its_beginning():
     assert not member.fetch() and member.fetch(partitions=(1,)) == {0: 1, 1: 1}
 
 
+@pytest.mark.slow
 def test_large_batches_of_many_partitions_are_not_all_in_memory(monkeypatch):
     monkeypatch.setattr("broker.shares.loading.WINDOWS_BYTES", 50_000)
     bench = Bench(partitions=40)

@@ -113,6 +113,7 @@ def test_short_timeouts_before_a_long_one_leave_no_wake_ups_behind() -> None:
     assert clock.pending_timers == 1
 
 
+@pytest.mark.slow
 def test_cancelled_entries_leave_no_memory_behind() -> None:
     clock = ManualClock()
     wheel = TimerWheel(clock)

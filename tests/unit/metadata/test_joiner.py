@@ -284,6 +284,7 @@ def test_identity_file(tmp_path: Path) -> None:
             store.load()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["node.json", "node.json.copy"])
 def test_identity_survives_damage_to_one_of_its_files(damaged: str) -> None:
     files = MemoryFileSystem(Random(1))

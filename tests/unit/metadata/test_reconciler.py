@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
+
 from broker.metadata.image import MetadataImage
 from broker.metadata.planning.reconciler import (
     COORDINATOR_REBALANCE_AFTER_MS,
@@ -270,6 +272,7 @@ def test_transfers_are_limited_per_plan() -> None:
     assert len(asked) == 10
 
 
+@pytest.mark.slow
 def test_a_large_cluster_gets_more_transfers_per_plan() -> None:
     """A node got its third of 10,000 leaderships back in 40 minutes."""
     for partitions, transfers in ((2_000, 50), (11_000, TRANSFERS_PER_PLAN_MAX)):

@@ -35,6 +35,7 @@ async def listening(folder, take):
     return authority, listener
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["close", "close_notify"])
 def test_all_requests_are_handled_whenever_reading_pauses(tmp_path, ending):
     async def run():

@@ -109,6 +109,7 @@ async def test_concurrent_connections_with_many_requests_in_flight(node: Node) -
     await until(lambda: node.stats.connections == 0)
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_its_responses_does_not_block_others(node: Node) -> None:
     """The node stops reading the connection, so its next requests wait. A second client is served."""
     setup = await node.connect()
@@ -129,6 +130,7 @@ async def test_a_client_that_does_not_read_its_responses_does_not_block_others(n
     assert partition.reads == 50
 
 
+@pytest.mark.slow
 async def test_unread_responses_count_against_the_memory_budget(node: Node) -> None:
     """Bytes that the kernel has accepted are no longer counted."""
     setup = await node.connect()

@@ -44,6 +44,7 @@ async def test_a_refused_client_gets_an_alert(tmp_path: Path) -> None:
     await listener.stop(0)
 
 
+@pytest.mark.slow
 async def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:
     """Each takes some milliseconds, so they are spread over many turns of the event loop."""
     _, listener = await started(tmp_path)

@@ -18,6 +18,7 @@ PARTS = [b"head", b"", *[random.Random(1).randbytes(1_000_003)] * 24, b"tail"]
 SIZE = sum(map(len, PARTS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["reads", "is closed", "resets"])
 async def test_a_stalled_client_is_counted_and_little_is_encrypted_for_it(tmp_path, caplog, then):
     authority, listener = await started(tmp_path)

@@ -115,6 +115,7 @@ def test_a_turn_of_the_event_loop_ends_after_its_share(server: Busy) -> None:
     assert all(len(client.answers()) == 4 for client in clients)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("work_ms", "around_ns", "each"), [(1, 0, 50), (0, AROUND_NS, 50 * MS // AROUND_NS)])
 @pytest.mark.parametrize(("writing", "seconds"), [(False, 4), (True, 16)])
 def test_a_flood_of_administrative_requests_uses_a_part_of_the_time(

@@ -32,6 +32,7 @@ def test_rate_and_time_left() -> None:
     assert (shown["seconds"], shown["per_second"], shown["seconds_left"]) == (10, 10, 30)
 
 
+@pytest.mark.slow
 async def test_damage_fails_the_task_and_is_named(tmp_path: Path) -> None:
     (tmp_path / "snapshot_7.snap").write_bytes(bytes(500))
     tasks = LocalTasks(base_of(2))

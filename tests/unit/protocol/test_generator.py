@@ -15,6 +15,7 @@ from tools.codec.module import write_module
 from tools.codec.schema import NEVER, NO_LAST, SchemaError, Versions, layout_of, min_size, snake
 
 
+@pytest.mark.slow
 def test_committed_modules_are_up_to_date():
     assert main(["--check"]) == 0
 

@@ -65,6 +65,7 @@ def test_size_limit(codec: Codec) -> None:
         decompress(codec, stream, 299_999)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", PACKED)
 def test_memory_use_of_a_decompression_bomb_is_limited(codec: Codec) -> None:
     bound = 1 << 20

@@ -75,6 +75,7 @@ def random_json_schema(chance, depth=2):
     return dict(chance.sample(choices, chance.randint(0, 2)))
 
 
+@pytest.mark.slow
 def test_a_compatible_json_schema_accepts_what_the_writer_accepts():
     chance, values = random.Random(1), [None, 0, 1, 2, 2.5, "a", "abc", [], {}]
     values += [shape for one in values for shape in ([one], {"a": one}, {"b": one})]

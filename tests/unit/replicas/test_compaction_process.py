@@ -23,7 +23,7 @@ from tests.unit.wal.helpers import settle
 from wal.filesystem import RealFileSystem
 from wal.tools.faults import ENVIRONMENT
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="no process is started elsewhere")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="no process is started elsewhere")]
 NEWEST = [55, 56, 57, 58, 59, 60, 61]
 INTERRUPTED = "the compaction of the log was interrupted and will be repeated"
 

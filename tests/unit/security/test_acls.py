@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -45,6 +46,7 @@ def test_a_change_does_not_look_at_all_acls():
     assert steps(lambda: Rules(before.index.acls.replaced(change), index=before.index)) < 2_000
 
 
+@pytest.mark.slow
 def test_an_updated_index_equals_a_new_one():
     rng, table, index = Random(1), AclTable(), None
     for _ in range(300):

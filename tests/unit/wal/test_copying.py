@@ -133,6 +133,7 @@ def test_only_entries_in_old_generations_reserve_room_for_copies() -> None:
     assert journal.flush() and journal.busy.flushed_index == journal.busy.last_index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", [3, 4, 6])
 @pytest.mark.parametrize("share", [0.3, 0.5, 0.66, 0.9])
 def test_uncommitted_entries_are_not_copied_forever(files: int, share: float) -> None:

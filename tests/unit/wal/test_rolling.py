@@ -276,6 +276,7 @@ def test_a_damaged_log_does_not_overwrite_a_segment_that_no_checkpoint_names() -
     assert read_file(fs, path) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(14))
 @pytest.mark.parametrize("size", [SMALL.ordinary_bytes_max, 6 * SMALL.journal_file_bytes])
 def test_a_state_larger_than_a_journal_file_is_installed_whole_or_not_at_all(size: int, steps: int) -> None:

@@ -126,6 +126,7 @@ def recover(store, log):
     write(store, store.groups[GROUP], 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", ["none", "random", "all"])
 @pytest.mark.parametrize("event", [truncate, begin_segment, recover])
 def test_power_cut_at_every_step_while_early_pieces_make_way(event, keep):

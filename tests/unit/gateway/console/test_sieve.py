@@ -57,6 +57,7 @@ def display_for(view="auto"):
     return display
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(examples(4)))
 def test_no_match_is_ruled_out(seed, monkeypatch):
     monkeypatch.setattr(paging, "RECORDS_MAX", 100)

@@ -8,6 +8,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import pytest
+
 from raft.transport import poller
 
 CALLS = 400
@@ -57,6 +59,7 @@ def turns(how: str) -> int:
     return int(subprocess.run([sys.executable, "-c", CHECK, how], capture_output=True, check=True, text=True, timeout=60).stdout)
 
 
+@pytest.mark.slow
 def test_responses_arrive_while_the_event_loop_is_busy() -> None:
     assert turns("prepared") < 20
 

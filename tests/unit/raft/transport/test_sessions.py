@@ -140,6 +140,7 @@ async def more(attempts: list[str]) -> None:
     await until(lambda: len(attempts) >= before + 4, "further connection attempts")
 
 
+@pytest.mark.slow
 async def test_a_killed_process_is_reported_as_refusing_connections(make_node: MakeNode, attempts: list[str]) -> None:
     one = make_node(1)
     await one.start()
@@ -161,6 +162,7 @@ async def test_a_killed_process_is_reported_as_refusing_connections(make_node: M
         await victim.wait()
 
 
+@pytest.mark.slow
 async def test_a_frozen_process_is_lost_but_not_reported_as_refusing(make_node: MakeNode) -> None:
     """gRPC's timers run in real time. So the test allows further losses, which a slow machine causes."""
 
