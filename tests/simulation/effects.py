@@ -15,7 +15,7 @@ EFFECTS = {
     """,
     "coordinators": """
         fault_crash_coordinator fault_crash_after_decision fault_crash_after_answer fault_isolate_coordinator fault_transfer_coordinator
-        aborted_at_once answer_lost assignments batch_given_up call_duplicated call_held_back call_late call_lost call_txn.markers
+        aborted_at_once answer_lost assignments batch_given_up call_duplicated call_late call_lost call_txn.markers
         call_txn.verify checkpoints commit_ILLEGAL_GENERATION commit_UNKNOWN_MEMBER_ID commit_late commit_refused fetched_behind_commit
         group_commits listed member_died member_left member_slept not_shown offsets_unstable producer_killed read_committed request_late
         request_lost transaction_aborted transaction_committed transformed worker_killed worker_slept worker_zombies zombie_fenced

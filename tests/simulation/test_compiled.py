@@ -15,8 +15,8 @@ from tests.simulation.workloads import WORKLOADS, run_seed
 
 PROGRAM = """
 import sys
+from tests.simulation.workloads import run_seed  # first: the package `tests` selects the modules
 from broker.version import running
-from tests.simulation.workloads import run_seed
 result = run_seed(int(sys.argv[1]), sys.argv[2])
 print(running(), result.fingerprint, result.events, sorted(result.counts.items()))
 """

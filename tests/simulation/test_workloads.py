@@ -53,3 +53,9 @@ def test_a_seed_that_has_found_a_bug(workload, seed):
 def test_faults_that_others_would_interrupt(fault, effect):
     seeds = (seed for seed in range(15, 100) if Cluster(seed).victim)  # in the others, no files are damaged
     assert any(run_seed(seed, only_fault=fault).counts[effect] for seed in seeds)
+
+
+@pytest.mark.slow
+def test_calls_of_an_isolated_coordinator_are_held_back():
+    """Among all other faults, this takes dozens of seeds."""
+    assert any(run_seed(seed, "coordinators", only_fault="isolate_coordinator").counts["call_held_back"] for seed in range(4, 20))
