@@ -225,6 +225,7 @@ def test_acls_outlive_a_restart(cluster: Cluster, admin: AdminClient) -> None:
     assert set(AdminClient(login(cluster, "carl")).list_topics(timeout=30).topics) == {"secret"}
 
 
+@pytest.mark.slow
 def test_a_cluster_with_clients_can_change_without_an_interruption(tmp_path: Path) -> None:
     """The commands of docs/guides/acls.md."""
     with ProcessCluster(tmp_path, 1) as cluster:

@@ -197,6 +197,7 @@ def test_kafka_python_admin(kafka_admin: Any, cluster: ProcessCluster, admin: Ad
     assert "described" in json.dumps(kafka_admin.list_config_resources(), default=str)
 
 
+@pytest.mark.slow
 def test_command_line_of_kafka_python(cluster: ProcessCluster) -> None:
     def run(*arguments: str) -> str:
         program = [sys.executable, "-m", "kafka.admin", "-b", cluster.bootstrap.split(",")[0], "--format", "json"]
@@ -226,6 +227,7 @@ def admin_after_kill(cluster: ProcessCluster) -> Any:
     return contextlib.closing(client)
 
 
+@pytest.mark.slow
 def test_a_partition_moves_to_other_nodes_under_load(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:
     topic = make_topic(cluster, admin, "moving", [[1, 2, 3], [2, 3, 1]])
     before = [b"before %d" % number for number in range(3000)]
@@ -248,6 +250,7 @@ def test_a_partition_moves_to_other_nodes_under_load(cluster: ProcessCluster, ad
     wait_until("the deletion of the old replicas' files", lambda: not any(files.glob("wal_*")))
 
 
+@pytest.mark.slow
 def test_a_move_continues_when_nodes_are_killed(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:
     topic = make_topic(cluster, admin, "interrupted", [[1, 2, 3], [1, 2, 3]])
     write(cluster, topic, [b"x" * 1000] * 5000, 0)
@@ -273,6 +276,7 @@ def test_a_move_continues_when_nodes_are_killed(cluster: ProcessCluster, admin: 
     wait_until("the deletion of the old replicas' files", lambda: not any(files.glob("wal_*")))
 
 
+@pytest.mark.slow
 def test_a_broker_that_was_away_deletes_its_old_replica_when_it_comes_back(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:
     topic = make_topic(cluster, admin, "left-behind", [[1, 2, 3]])
     write(cluster, topic, [b"%d" % number for number in range(200)])
@@ -295,6 +299,7 @@ def test_a_broker_that_was_away_deletes_its_old_replica_when_it_comes_back(clust
     assert len(read_all(cluster, topic, 1, 200)) == 200
 
 
+@pytest.mark.slow
 def test_a_move_can_be_cancelled(cluster: ProcessCluster, admin: AdminClient, kafka_admin: Any) -> None:
     topic = make_topic(cluster, admin, "undecided", [[1, 2, 3]])
     write(cluster, topic, [b"%d" % number for number in range(500)])
@@ -308,6 +313,7 @@ def test_a_move_can_be_cancelled(cluster: ProcessCluster, admin: AdminClient, ka
     assert len(read_all(cluster, topic, 1, 500)) == 500
 
 
+@pytest.mark.slow
 def test_elect_leaders_after_a_kill(cluster: ProcessCluster, admin: AdminClient) -> None:
     topic = make_topic(cluster, admin, "elected", [[2, 3, 4]])
     place = TopicPartition(topic, 0)

@@ -21,7 +21,7 @@ from tests.integration.commands import ctl
 from tests.integration.support import ADMIN, QUIET, consume, make_topic, produce, producer_of, wait_applied
 from tests.processes import ProcessCluster, wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 KINDS = {
     "plain": {},
@@ -116,7 +116,7 @@ class User:
         assert {one.topic: one.offset for one in found if one.offset >= 0} == self.offsets
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_random_steps_survive_the_loss_of_all_disks_again_and_again(tmp_path, seed):
     rng, remote = random.Random(seed), RemoteConfig(url=f"file://{tmp_path}/bucket")
     user, archive, cluster = User(rng), Archive(open_bucket(remote)), ProcessCluster(tmp_path / "nodes", 1, environment_of(remote))

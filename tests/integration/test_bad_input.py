@@ -91,6 +91,7 @@ def test_bad_batches_get_their_error(single: ProcessCluster) -> None:
     assert produce_error(exchange(single, produce_frame(bytes(good_records())))) == 0
 
 
+@pytest.mark.slow
 def test_a_node_survives_thousands_of_malformed_frames(single: ProcessCluster) -> None:
     assert fuzz(single, 3_000, seed=11) == []
 

@@ -158,6 +158,7 @@ def test_a_profile_shows_functions_of_the_broker(cluster: ProcessCluster, tmp_pa
     assert node.post("/admin/profile/stop")[1]["error"] == "no_profile"
 
 
+@pytest.mark.slow
 def test_a_profile_from_the_start_of_a_node(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, 1, {"CHRONIK_CPU_PROFILE": "true"}) as single:
         node = single.nodes[1]

@@ -299,6 +299,7 @@ def test_a_consumer_sees_its_own_asynchronous_commits(cluster: ProcessCluster, t
         consumer.close()
 
 
+@pytest.mark.slow
 def test_a_static_member_comes_back_without_a_rebalance(cluster: ProcessCluster, admin: AdminClient, topic: str) -> None:
     members = Members(cluster, "static", topic, session_timeout_ms=20_000)
     for number in (1, 2):
@@ -316,6 +317,7 @@ def test_a_static_member_comes_back_without_a_rebalance(cluster: ProcessCluster,
     members.stop()
 
 
+@pytest.mark.slow
 def test_a_member_that_dies_is_replaced(cluster: ProcessCluster, topic: str, tmp_path: Path) -> None:
     """Its process is killed. After the session timeout, the others own its partitions."""
     code = (
@@ -334,6 +336,7 @@ def test_a_member_that_dies_is_replaced(cluster: ProcessCluster, topic: str, tmp
 
 
 @pytest.mark.skipif(shutil.which("kcat") is None, reason="kcat is not installed (Debian: apt-get install kcat)")
+@pytest.mark.slow
 def test_kcat_in_group_mode(cluster: ProcessCluster, admin: AdminClient, topic: str, tmp_path: Path) -> None:
     options = ["-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"]
     with BackgroundProgram(cluster, tmp_path, "kcat", "-u", "-b", cluster.bootstrap, "-G", "kcat-group", *options, topic) as kcat:
@@ -407,6 +410,7 @@ def test_tools_can_read_the_topic(cluster: ProcessCluster, admin: AdminClient, t
     assert found[0].value()[:10] == b"\x00\x03" + (42).to_bytes(8, "big")
 
 
+@pytest.mark.slow
 def test_groups_and_offsets_survive_a_kill_of_all_nodes(cluster: ProcessCluster, admin: AdminClient, topic: str) -> None:
     """The members keep their generation, because sessions do not expire without a coordinator."""
     members = Members(cluster, "all-killed", topic, session_timeout_ms=45_000)

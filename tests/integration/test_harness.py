@@ -74,6 +74,7 @@ def test_a_forked_node_reports_how_it_has_ended(tmp_path):
         assert node.process.returncode == -signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_no_node_outlives_killed_tests(tmp_path):
     done = subprocess.run([sys.executable, "-c", KILLED_TESTS, tmp_path], cwd=ROOT, stdout=subprocess.PIPE, check=False)
     wait_until("the end of the node", lambda: not psutil.pid_exists(int(done.stdout)))

@@ -180,6 +180,7 @@ def test_the_commands_of_the_page_do_what_it_shows(runner: Runner, name: str) ->
     runner.run(FOLDER / f"{name}.md")
 
 
+@pytest.mark.slow
 def test_rules_and_dashboard_name_existing_metrics(runner: Runner) -> None:
     text = runner.cluster.nodes[1].get("/metrics")[1]
     assert [name for name in sorted(named_metrics()) if f"# TYPE {name} " not in text] == []

@@ -49,6 +49,7 @@ def wait_small(cluster: ProcessCluster, topic: str, limit_bytes: int) -> None:
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
+@pytest.mark.slow
 def test_a_topic_stays_within_its_limit_while_much_more_is_written(cluster: ProcessCluster) -> None:
     retention = 4 * MIB
     create(cluster, "events", segment_bytes=SEGMENT_BYTES, retention_bytes=retention)

@@ -69,6 +69,7 @@ def cluster() -> Iterator[Cluster]:
             assert PASSWORD not in cluster.log(node)
 
 
+@pytest.mark.slow
 def test_the_first_user_of_a_cluster_that_was_never_open(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, 1, {"CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": "SCRAM-SHA-512"}) as cluster:
         assert "no users" in kraft_ctl(cluster, "user", "list").stdout

@@ -26,6 +26,7 @@ SMALL = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1", "CHRONIK_KAFKA__TRA
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.slow
 def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
     remote = request.getfixturevalue("minio")
     (server,) = [one for one in psutil.Process().children() if one.name() == "minio" and remote.endpoint.removeprefix("http://") in one.cmdline()]
