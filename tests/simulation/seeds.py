@@ -1,5 +1,18 @@
-"""How many seeds the scenes of whole nodes run in the tests. `make sim` runs more seeds of the workloads."""
+"""The seeds that the tests run. `make sim` runs many more."""
 
 import os
 
 SEEDS = int(os.environ.get("CHRONIK_SIM_TASK_SEEDS", "1"))
+"""Of each scene of whole nodes."""
+_FEW_EVENTS = {"nodes": 3, "event_seconds": 8}
+SHORT_RUNS = {
+    "replication": (4, {}),
+    "coordinators": (3, {}),
+    "consumers": (3, {}),
+    "streams": (2, {}),
+    "cleaning": (1, {}),
+    "cluster": (4, _FEW_EVENTS),
+    "queues": (4, _FEW_EVENTS),
+    "mirrors": (1, {}),
+}
+"""A short seed of each workload, and its options."""

@@ -6,10 +6,20 @@ from chronik._base.errors import InvariantError
 from tests.simulation.invariants import Broken
 from tests.simulation.mutants import MUTANTS, hunt
 from tests.simulation.mutation import is_finding
+from tests.simulation.workloads import WORKLOADS
 
 SEEDS_MAX = 40
 """The first seed kills, unless a change of the code has shifted the runs."""
 IN_CI = [(workload, name) for workload, mutants in MUTANTS.items() for name, mutant in mutants.items() if mutant.finding]
+
+
+def test_every_workload_has_a_mutant_in_ci():
+    assert {workload for workload, _ in IN_CI} == set(WORKLOADS)
+
+
+def test_every_feature_has_a_mutant_in_ci():
+    features = {name.partition(":")[0] for mutants in MUTANTS.values() for name in mutants}
+    assert {name.partition(":")[0] for _, name in IN_CI} == features
 
 
 def test_every_mutant_replaces_something_that_exists():

@@ -5,26 +5,15 @@ import pytest
 from tests.simulation.cluster import Cluster
 from tests.simulation.effects import EFFECTS
 from tests.simulation.regressions import REGRESSIONS
+from tests.simulation.seeds import SHORT_RUNS
 from tests.simulation.workloads import run_seed
 
-SHORT = {"nodes": 3, "event_seconds": 8}
-QUICK = {
-    "replication": (4, {}),
-    "coordinators": (3, {}),
-    "consumers": (3, {}),
-    "streams": (2, {}),
-    "cleaning": (1, {}),
-    "cluster": (4, SHORT),
-    "queues": (4, SHORT),
-    "mirrors": (1, {}),
-}
-"""A short seed of each workload, and its options."""
 SEEDS_MAX = 100
 
 
-@pytest.mark.parametrize("workload", QUICK)
+@pytest.mark.parametrize("workload", SHORT_RUNS)
 def test_a_short_seed(workload):
-    seed, options = QUICK[workload]
+    seed, options = SHORT_RUNS[workload]
     run_seed(seed, workload, **options)
 
 
