@@ -28,7 +28,7 @@ def address() -> str:
         listener.bind(path)
         listener.listen(BACKLOG)
         server = subprocess.Popen(
-            [sys.executable, "-m", "tests.forks.server", str(listener.fileno())],
+            [sys.executable, "-m", "tests.forks.server", str(listener.fileno()), path],  # `doctor` looks for "chronik" in it
             cwd=ROOT,
             env=environment(),
             stdin=subprocess.PIPE,

@@ -110,7 +110,6 @@ class Server:
         for pid in self._forks:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
-        shutil.rmtree(os.path.dirname(self._listener.getsockname()))
 
 
 def _send(connection: socket.socket, value: int) -> None:
@@ -148,8 +147,11 @@ def main() -> None:
     for module in PRELOADED:
         import_module(module)
     gc.freeze()
-    request = Server(socket.socket(fileno=int(sys.argv[1]))).serve()
-    if request is not None:
+    descriptor, path = sys.argv[1:]
+    request = Server(socket.socket(fileno=int(descriptor))).serve()
+    if request is None:
+        shutil.rmtree(os.path.dirname(path))
+    else:
         run(request, _read_at_start(dict(os.environ)))
 
 
