@@ -79,4 +79,4 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
         assert third.process.wait(60) != 0
         assert "install the version of the other nodes" in third.log_tail() or "start the version that wrote it" in third.log_tail()
         start(third, current)
-        assert json.loads(third.get("/admin/upgrade")[1])["can_go_back_to"] == "0.3.0"
+        assert json.loads(third.get("/admin/upgrade")[1])["can_go_back_to"] is None

@@ -33,11 +33,10 @@ class Upgrade:
         image, alive = self._base.image(), self._health.alive()
         finalized = is_finalized(image, FEATURE_LEVEL)
         versions = {node: one.report.version for node, one in self._health.neighbours.reports().items()} | {self._base.node_id: VERSION}
-        oldest = RELEASES[FEATURE_LEVEL if finalized else max(image.feature_level, AUTOMATIC_MAX)]
         return {
             "release": RELEASES[FEATURE_LEVEL],
             "finalized": finalized,
-            "can_go_back_to": None if oldest == VERSION else oldest,
+            "can_go_back_to": None if finalized else RELEASES[max(image.feature_level, AUTOMATIC_MAX)],
             "feature_level": image.feature_level,
             "obstacles": obstacles(image, alive),
             "nodes": [

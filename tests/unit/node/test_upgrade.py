@@ -26,16 +26,12 @@ def without_new_formats(monkeypatch):
     monkeypatch.setattr(upgrade, "VERSION", NEXT)
 
 
-def test_a_cluster_stays_finalized_and_can_go_back_to_the_last_release():
+def test_a_cluster_stays_finalized_and_names_the_oldest_version_for_its_nodes():
     found = status(FEATURE_LEVEL, [(FEATURE_LEVEL, LAST), (FEATURE_LEVEL, NEXT), (FEATURE_LEVEL, None)])
-    assert (found["finalized"], found["can_go_back_to"], found["obstacles"]) == (True, LAST, [])
+    assert (found["finalized"], found["can_go_back_to"], found["obstacles"]) == (True, None, [])
+    assert found["release"] == LAST
     assert [node["upgraded"] for node in found["nodes"]] == [True, False, True, True]
     assert summary(found) == [f"The cluster is finalized: all features work, and its nodes need version {LAST} or later."]
-
-
-def test_finalize_closes_the_way_back_for_the_release_that_added_the_formats(monkeypatch):
-    monkeypatch.setattr(upgrade, "VERSION", LAST)
-    assert status(FEATURE_LEVEL, [])["can_go_back_to"] is None
 
 
 def test_only_nodes_of_a_lower_level_hold_finalize_up():
