@@ -4,6 +4,8 @@ import os
 
 SEEDS = int(os.environ.get("CHRONIK_SIM_TASK_SEEDS", "1"))
 """Of each scene of whole nodes."""
+FIRST_SEED = 3
+"""Of the long scenes of an operator. Its producers are of medium speed; the fastest ones make a run several times as long."""
 _FEW_EVENTS = {"nodes": 3, "event_seconds": 8}
 SHORT_RUNS = {
     "replication": (4, {}),

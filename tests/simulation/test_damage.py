@@ -7,7 +7,7 @@ from tests.simulation.whole.damage import DAMAGES_PER_RUN, Damaged
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, pytest.param(2, marks=pytest.mark.long), pytest.param(3, marks=pytest.mark.long)])
 def test_damaged_files_are_noticed_and_repaired(seed):
     Damaged(seed).run_damages(DAMAGES_PER_RUN)
 

@@ -17,7 +17,7 @@ from broker.settings.broker import BROKER_SETTINGS, MOVE_RATE, REPLACE_AFTER
 from broker.settings.definition import Range
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.seeds import SEEDS
+from tests.simulation.seeds import FIRST_SEED, SEEDS
 from tests.simulation.whole.cluster import TOPICS
 from tests.simulation.whole.operator import Operator
 from tests.simulation.whole.process import Process
@@ -116,7 +116,7 @@ def run(seed: int) -> Absence:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
 def test_replicas_are_rebuilt_although_more_nodes_are_killed(seed: int) -> None:
     absence = run(seed)
     assert absence.cluster.counts["killed"] and absence.cluster.counts["acknowledged"]

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.simulation.seeds import SEEDS
+from tests.simulation.seeds import FIRST_SEED, SEEDS
 from tests.simulation.whole.operator import Operator
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
 def test_tasks_end_although_nodes_are_killed(seed: int) -> None:
     operator = Operator(seed)
     operator.run()
