@@ -9,7 +9,7 @@ from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from chronik._kafka.security.quotas import FETCH, PRODUCE, USER
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.seeds import SEEDS
-from tests.simulation.test_tokens import Delegator
+from tests.simulation.whole.delegator import Delegator
 
 
 class Limiter(Delegator):
