@@ -140,3 +140,30 @@ class Ownership:
         self.retry_ms = self._clock.now_ms() + RETRY_MS
         self.refusal = f"nothing is written to {self._requests.url}: {reason}"
         self._troubles.report(NOT_OWNER, self.refusal)
+
+
+class Deputy:
+    """Implements `OwnerCheck` for uploads that the controller has ordered under its own lease. It reads the owner record, and writes none.
+
+    Otherwise all nodes of a backup round would claim the prefix at once, and a node that sees an empty directory would begin a new history.
+    """
+
+    def __init__(self, requests: Requests, claims: Claims, clock: Clock, ownership: Ownership) -> None:
+        self._requests = requests
+        self._claims = claims
+        self._clock = clock
+        self._ownership = ownership
+        self._lock = asyncio.Lock()
+        self._valid_until_ms = 0
+
+    async def check(self, *, fresh: bool) -> None:
+        async with self._lock:
+            now_ms = self._clock.now_ms()
+            if not fresh and now_ms < self._valid_until_ms:
+                return
+            newest = await self._requests.call(read_owner)
+            if newest is None:
+                raise BucketError(f"this node finds no owner record in {self._requests.url}; remote.url must be the same storage on all nodes")
+            if not self._claims.knows(newest):
+                await self._ownership.check(fresh=True)  # the leader of `__meta` decides whether a copy wrote it, or this node lags
+            self._valid_until_ms = now_ms + self._requests.limits.lease_ms

@@ -19,7 +19,7 @@ class OwnerCheck(Protocol):
 
 
 class Store:
-    """Tiering and backup have one each, which counts their `written_bytes`. All failures are BucketErrors."""
+    """Tiering, a backup's rounds and its uploads have one each, which counts their `written_bytes`. All failures are BucketErrors."""
 
     def __init__(self, requests: Requests, owner: OwnerCheck) -> None:
         self._requests = requests

@@ -7,7 +7,7 @@ import pytest
 from broker.remote.bucket import BucketError
 from broker.remote.limits import DEFAULT_LIMITS
 from broker.remote.owner import Owner, read_owner, write_owner
-from broker.remote.ownership import NotOwner, Ownership, needs_record
+from broker.remote.ownership import Deputy, NotOwner, Ownership, needs_record
 from broker.remote.pins import Pins
 from broker.remote.store import DELETES_PER_CHECK, Store
 from tests.buckets import FixedOwner, MemoryBucket, requests_to, store_of
@@ -70,6 +70,26 @@ async def test_a_takeover_stops_deletions_at_once_and_uploads_after_the_lease():
     await deleter.take_over()
     await Store(requests, deleter).delete(["data/first"])
     assert [one.name for one in bucket.list("data")] == ["data/second"]
+
+
+async def test_a_node_that_saves_for_the_controller_checks_the_owner_and_claims_nothing():
+    bucket, clock = MemoryBucket(), Clock()
+    requests = requests_to(bucket)
+    store = Store(requests, Deputy(requests, OwnTokens(), clock, Ownership(requests, OwnTokens(), clock, Troubles())))
+    with pytest.raises(BucketError, match="the same storage on all nodes"):
+        await store.put("data/into a lost mount", b"")
+    assert (bucket.list("data"), read_owner(bucket)) == ([], None)
+
+    write_owner(bucket, controllers := Owner(1, "token 1", "own", "own", ""))
+    for name in ("first", "second"):
+        await store.put(f"data/{name}", b"")
+        clock.time_ms += DEFAULT_LIMITS.lease_ms
+    assert read_owner(bucket) == controllers
+
+    write_owner(bucket, Owner(2, "foreign", "other", "own", ""))
+    with pytest.raises(NotOwner):
+        await store.put("data/third", b"")
+    assert [one.name for one in bucket.list("data")] == ["data/first", "data/second"]
 
 
 CHANGES = {

@@ -17,10 +17,9 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metrics import Family, counter, gauge
 from broker.node.parts.base import NodeBase
+from broker.node.parts.remote import Remote
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
-from broker.remote.pins import Pins
-from broker.remote.store import Store
 from wal.entry import GroupId
 from wal.troubles import UNTIL_CLEARED, Trouble
 
@@ -41,14 +40,14 @@ class Backups:
         base: NodeBase,
         partitions: Mapping[GroupId, Partition],
         transactions: TransactionService,
-        store: Store,
-        pins: Pins,
+        remote: Remote,
         controls: Callable[[], bool],
         alive: Callable[[], Collection[int]],
     ) -> None:
         self._base, self._controls = base, controls
         self._interval_ms = base.config.remote.backup_interval_ms
-        self._source = Source(partitions, transactions, store, pins, base.clock, base.random_id)
+        self._source = Source(partitions, transactions, remote.saving_store, remote.pins, base.clock, base.random_id)
+        store = remote.backup_store
         self._context = RoundContext(store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id)
         self._rounds: Rounds | None = None
         self._saving = OneAtATime(base.tasks.spawn)

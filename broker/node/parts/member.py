@@ -243,8 +243,7 @@ class Member:
         return self.meta_group.serving and self.meta_group.lease_valid()
 
     def _backups(self, base: NodeBase) -> Backups:
-        store, pins = self.remote.backup_store, self.remote.pins
-        return Backups(base, self.replicas.by_id, self.transactions.service, store, pins, self._controls, lambda: alive_nodes(self.driver))
+        return Backups(base, self.replicas.by_id, self.transactions.service, self.remote, self._controls, lambda: alive_nodes(self.driver))
 
     async def inspect_remote(self, _sender: int, payload: bytes) -> bytes:
         return await inspect(self.tiering, self.backups.status() if self.backups is not None else None, payload)

@@ -12,7 +12,7 @@ from broker.metadata.operations.prefixes import ClaimPrefix, origin_of, places_o
 from broker.node.parts.base import NodeBase
 from broker.remote.bucket import BucketError
 from broker.remote.owner import Owner
-from broker.remote.ownership import NotOwner, Ownership
+from broker.remote.ownership import Deputy, NotOwner, Ownership
 from broker.remote.requests import Requests
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.cluster_id import is_recovery_of
@@ -70,7 +70,9 @@ class Prefix:
     def __init__(self, base: NodeBase, requests: Requests) -> None:
         self._base = base
         self._url = requests.url
-        self.ownership = Ownership(requests, MetaClaims(base, requests.url), base.clock, base.troubles)
+        claims = MetaClaims(base, requests.url)
+        self.ownership = Ownership(requests, claims, base.clock, base.troubles)
+        self.deputy = Deputy(requests, claims, base.clock, self.ownership)
         self._settling = OneAtATime(base.tasks.spawn)
         self._accepted: tuple[object, object] = None, None
 

@@ -20,6 +20,7 @@ class Remote:
         self.cache = SpanCache(requests)
         self.tier_store = Store(requests, self.prefix.ownership)
         self.backup_store = Store(requests, self.prefix.ownership)
+        self.saving_store = Store(requests, self.prefix.deputy)
         self.pins = _pins(base, self.backup_store)
 
 
