@@ -174,7 +174,7 @@ fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz.hostile --requests $(or $(REQUESTS),1000000) --seed $(or $(SEED),1)
 	$(BIN)/python -m tests.fuzz.run --frames $(or $(FRAMES),100000)
 
-# The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=replication, coordinators, cleaning or cluster selects a workload.
+# The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=backup selects one of tests/simulation/workloads.py.
 SIM = $(BIN)/python -m tests.simulation.run $(if $(WORKLOAD),--workload $(WORKLOAD))
 
 # Run the simulator with 200 seeds.

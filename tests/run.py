@@ -1,13 +1,14 @@
 """`python -m tests.run PYTEST_ARGUMENT…`: runs the tests with real nodes and all others side by side, each in a pytest of its own.
 
 Tests with real nodes mostly wait, and the others compute. Those get a lower priority, because starved nodes lose their leaders. The two kinds never
-share a process, because Kafka clients leave threads behind.
+share a process, because Kafka clients leave threads behind. Select tests with `-k` or `-m`; for a path, run pytest itself.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -38,6 +39,9 @@ def follow(process: subprocess.Popen[bytes], output: IO[bytes]) -> None:
 
 
 def main(arguments: list[str]) -> int:
+    if any(argument.startswith("tests/") for argument in arguments):
+        sys.exit("tests.run takes no paths; select tests with -k or -m, or run pytest itself")
+    signal.signal(signal.SIGINT, lambda *_: None)  # both pytests get Ctrl-C too, and then report their failures
     pytest = [sys.executable, "-m", "pytest", *arguments]
     waiting = [*pytest, f"--numprocesses={CLUSTERS}", "--dist=loadfile", "--no-loadscope-reorder", *WITH_NODES]
     computing = [*pytest, f"--numprocesses={CORES}", "--dist=worksteal", *(f"--ignore={folder}" for folder in WITH_NODES)]

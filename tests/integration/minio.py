@@ -13,11 +13,12 @@ import pytest
 
 from broker.config import RemoteConfig
 from broker.remote.bucket import BucketError, open_bucket
+from tests.needs import lacking
 
 
 @pytest.fixture(scope="module")
 def minio(tmp_path_factory):
-    program = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio") or pytest.skip("minio is not installed")
+    program = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio") or lacking("minio is not installed")
     home = tmp_path_factory.mktemp("minio")
     (home / "data/test").mkdir(parents=True)
     with socket.create_server(("127.0.0.1", 0)) as free:

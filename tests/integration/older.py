@@ -9,8 +9,7 @@ import sys
 import tarfile
 from pathlib import Path
 
-import pytest
-
+from tests.needs import lacking
 from tests.processes import ROOT
 
 LAST_RELEASE = "a70bd6ae"
@@ -22,7 +21,7 @@ def older_version(folder: Path, commit: str) -> list[str]:
     excluded = [f":(exclude){name}" for name in NOT_RUN]
     archive = subprocess.run(["git", "archive", commit, "--", ".", *excluded], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"commit {commit} is not available: {archive.stderr.decode()[:200]}")
+        lacking(f"commit {commit} is not available: {archive.stderr.decode()[:200]}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder, filter="data")
     compileall.compile_dir(folder, quiet=1)  # once, instead of in each node

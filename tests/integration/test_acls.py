@@ -202,6 +202,7 @@ def test_kafka_python_manages_acls(cluster: Cluster) -> None:
     client.close()
 
 
+@pytest.mark.slow
 def test_kraft_ctl_manages_acls(cluster: Cluster) -> None:
     code, text = as_user(cluster, "acl", "add", "carl", "--consumer", "--topic", "logs-", "--group", "carl", "--prefix")
     assert (code, "User:carl  allow       read       topic     logs-…" in text) == (0, True), text
@@ -219,6 +220,7 @@ def test_kraft_ctl_manages_acls(cluster: Cluster) -> None:
     assert as_user(cluster, "acl", "list", user="ann")[0] == 5, "only who may describe the cluster"
 
 
+@pytest.mark.slow
 def test_acls_outlive_a_restart(cluster: Cluster, admin: AdminClient) -> None:
     assert as_user(cluster, "acl", "add", "carl", "--operation", "describe", "--topic", "secret")[0] == 0
     cluster.restart()

@@ -112,6 +112,7 @@ def test_settings_of_topics(cluster: ProcessCluster, admin: AdminClient) -> None
         admin.incremental_alter_configs([wrong])[wrong].result(30)
 
 
+@pytest.mark.slow
 def test_every_setting_of_a_topic_can_be_changed(cluster: ProcessCluster, admin: AdminClient) -> None:
     """To another valid value, one by one; clients see it at once."""
     topic = make_topic(cluster, admin, "changed", [[1, 2, 3]])

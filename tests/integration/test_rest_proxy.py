@@ -44,6 +44,7 @@ def group_on(kafka, node):
         return next((one for one in names if client.any().ask(FindCoordinatorRequest(key=one), FindCoordinatorResponse, 3).node_id == node), None)
 
 
+@pytest.mark.slow
 def test_a_client_library_continues_when_another_node_is_killed():
     with Cluster(3) as kafka:
         topic = "jobs-response"  # the library's consumer adds this suffix

@@ -102,6 +102,7 @@ def test_the_first_user_of_a_cluster_that_was_never_open(tmp_path: Path) -> None
         assert PASSWORD not in cluster.log_tails(10_000)
 
 
+@pytest.mark.slow
 def test_clients_log_in_again_while_they_work(tmp_path: Path) -> None:
     """KIP-368: on the same connections, without a failed request."""
     environment = {"CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": "SCRAM-SHA-512", "CHRONIK_KAFKA__CONNECTIONS_MAX_REAUTH_MS": "1500"}

@@ -152,6 +152,7 @@ def test_only_nodes_with_a_certificate_can_talk_to_nodes(cluster: ProcessCluster
     assert not responds(grpc.ssl_channel_credentials(ca, strange_key, strange_certificate))
 
 
+@pytest.mark.slow
 def test_client_certificates_and_new_certificates_without_a_restart(tmp_path: Path) -> None:
     authority = make_authority(tmp_path)
     client, own = make_certificate(authority, "client"), make_certificate(authority, "before")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +13,7 @@ from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.operations import CreateTopics, DeleteTopics, NewTopic, Operation, TopicKey
 from broker.node.administration.deleted_topics import CHECK_EVERY_MS, SPACE_SHOWN_MS, DeletedTopics
+from broker.node.health.health import Health
 from broker.node.health.problems import DEGRADED, Problem
 from broker.node.parts.refused import Refused
 from broker.settings.broker import KEEP_DELETED
@@ -43,6 +45,7 @@ class Node:
             tasks=SimpleNamespace(spawn=lambda work: asyncio.get_running_loop().create_task(work)),
         )
         health: Any = SimpleNamespace(problems=lambda: self.problems, usual_time_ms=lambda: self.now_ms)
+        health.short_of_disk = partial(Health.short_of_disk, health)
         self.topics = DeletedTopics(base, health)
 
     async def submit(self, operation: Operation, timeout_ms: int) -> None:

@@ -33,6 +33,7 @@ def test_check_detects_changed_missing_and_stale_files(tmp_path):
     assert sorted(path.name for path in (tmp_path / "_generated").iterdir()) == sorted(path.name for path in (FOLDER / "_generated").glob("*.py"))
 
 
+@pytest.mark.slow
 def test_the_names_of_the_handlers_decide_what_is_generated(tmp_path):
     for name in ("__init__", "update_features", "fetch"):
         (tmp_path / f"{name}.py").write_text("import a_codec_that_is_not_generated_yet")
