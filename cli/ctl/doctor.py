@@ -176,5 +176,5 @@ def _speed(info: Mapping[str, Any]) -> Finding:
         "program",
         WARNING,
         f"version {info['version']} is not compiled, and needs about twice the CPU",
-        "install a C compiler, then run pip install again",
+        "install a C compiler, then run pip install again; in a checkout, run make compiled",
     )
