@@ -22,6 +22,8 @@ CORES = min(os.cpu_count() or 1, 8)
 CLUSTERS = max(3, CORES)
 """Tests with real nodes that run at the same time."""
 NICENESS = 10
+STARVED_TIMEOUT_S = 1200
+"""Time limit of a computing test, which gets a tenth of a core while the nodes are busy."""
 NO_TESTS = 5
 """pytest's exit code when its arguments select nothing."""
 FOLLOW_S = 0.5
@@ -44,7 +46,8 @@ def main(arguments: list[str]) -> int:
     signal.signal(signal.SIGINT, lambda *_: None)  # both pytests get Ctrl-C too, and then report their failures
     pytest = [sys.executable, "-m", "pytest", *arguments]
     waiting = [*pytest, f"--numprocesses={CLUSTERS}", "--dist=loadfile", "--no-loadscope-reorder", *WITH_NODES]
-    computing = [*pytest, f"--numprocesses={CORES}", "--dist=worksteal", *(f"--ignore={folder}" for folder in WITH_NODES)]
+    computing = [*pytest, f"--numprocesses={CORES}", "--dist=worksteal", f"--timeout={STARVED_TIMEOUT_S}"]
+    computing += [f"--ignore={folder}" for folder in WITH_NODES]
     interpreted = os.environ | {VARIABLE: "0"}  # mutants and stand-ins cannot replace parts of compiled modules
     with (
         tempfile.NamedTemporaryFile() as written,

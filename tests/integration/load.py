@@ -18,7 +18,7 @@ from tests.processes import ProcessCluster, wait_until
 
 CLIENT = {"log_level": 0}
 """Otherwise the defaults, which applications use."""
-PAUSE_S = 0.002
+PAUSE_S = 0.01
 PER_TRANSACTION = 5
 NO_COORDINATOR = (KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR)
 

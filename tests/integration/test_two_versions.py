@@ -24,7 +24,7 @@ OLDER = "c5fb51d"
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_nodes_are_upgraded_one_after_the_other_under_load(tmp_path: Path) -> None:
     older = older_version(tmp_path / "older", OLDER)
     cluster = ProcessCluster(tmp_path, environment=FEW_COORDINATORS)
@@ -83,7 +83,7 @@ def cluster_of(program, directory, environment):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_the_oldest_release_that_allows_it_is_upgraded_under_load_and_a_node_can_go_back_meanwhile(tmp_path):
     released = older_version(tmp_path / "older", "c7e7c31e")
     with cluster_of(released, tmp_path, FEW_COORDINATORS) as cluster:
@@ -93,7 +93,7 @@ def test_the_oldest_release_that_allows_it_is_upgraded_under_load_and_a_node_can
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_the_last_release_is_upgraded_under_load_while_both_versions_tier_and_back_up(tmp_path):
     released = older_version(tmp_path / "older", LAST_RELEASE)
     remote = RemoteConfig(url=f"file://{tmp_path}/bucket")

@@ -9,6 +9,7 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from tests import forks
 from tests.integration.machine import Machine
 from tests.processes import wait_until
 from tests.wire import Wire
@@ -30,14 +31,14 @@ BUCKET_COMMANDS = ("remote status", "upgrade status")
 """They came with 0.3.0, the first release whose recording has a bucket."""
 
 
-def output_of(*arguments):
-    done = subprocess.run([sys.executable, "-P", *arguments], capture_output=True, text=True, timeout=100, check=False)
+def output_of(*command):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert done.stdout, done.stderr
     return done.stdout
 
 
 def declared(sources):
-    return set(output_of(Path(__file__).with_name("declared.py"), sources).splitlines())
+    return set(output_of(sys.executable, "-P", Path(__file__).with_name("declared.py"), sources).splitlines())
 
 
 def fields(path, value):
@@ -107,9 +108,10 @@ def supervised(sources, folder):
 def printed(sources, cluster):
     """The fields in the JSON output of kraft-ctl."""
     found = set()
+    program = forks.command("kraft-ctl") if sources == forks.ROOT else [sys.executable, "-P", sources / "chronik" / "ctl.py"]
     has_bucket = "CHRONIK_REMOTE_URL" in cluster.nodes[1].environment
     for command in (*KAFKA_COMMANDS, *ADMIN_COMMANDS, *(BUCKET_COMMANDS if has_bucket else ())):
         where = ("-b", cluster.bootstrap) if command in KAFKA_COMMANDS else ("--admin", f"127.0.0.1:{cluster.nodes[1].admin}")
-        text = output_of(sources / "chronik" / "ctl.py", *command.split(), *where, "--format", "json")
+        text = output_of(*program, *command.split(), *where, "--format", "json")
         found.update(fields(f"output of kraft-ctl {command}: ", json.loads(text)))
     return found

@@ -100,10 +100,13 @@ def test_a_new_node_restores_the_backup(saved_by, tmp_path):
         assert cluster.surprises() == []
 
 
-def test_all_names_are_still_offered(cluster, release, tmp_path):
-    missing = set((HERE / f"{release}.names").read_text().splitlines()) - names.declared(ROOT)
-    if release != FORMAT_1:
-        missing -= names.supervised(ROOT, tmp_path)
+@pytest.fixture(scope="module")
+def offered_without_a_cluster(tmp_path_factory):
+    return names.declared(ROOT) | names.supervised(ROOT, tmp_path_factory.mktemp("supervisor"))
+
+
+def test_all_names_are_still_offered(cluster, release, offered_without_a_cluster):
+    missing = set((HERE / f"{release}.names").read_text().splitlines()) - offered_without_a_cluster
 
     def complete():
         """Some fields and metrics appear with the first round of periodic work."""
