@@ -3,14 +3,13 @@
 import random
 import shutil
 import subprocess
-import threading
-from contextlib import ExitStack, closing, suppress
+import sys
+from contextlib import ExitStack, closing
 from dataclasses import replace
-from itertools import count
 from uuid import uuid4
 
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from broker.backup.archive import Archive
@@ -18,7 +17,7 @@ from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
 from tests.integration.buckets import TIERED, VALUES, environment_of, group_of, replacing, wait_saved, wait_tier
 from tests.integration.commands import ctl
-from tests.integration.support import ADMIN, QUIET, consume, make_topic, produce, producer_of, wait_applied
+from tests.integration.support import ADMIN, QUIET, BackgroundProgram, consume, make_topic, produce, producer_of, wait_applied
 from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -135,38 +134,47 @@ def test_random_steps_survive_the_loss_of_all_disks_again_and_again(tmp_path, se
         cluster = replacing(tmp_path / "nodes", nodes or 1, remote)
 
 
+JOBS = """
+import itertools, os, sys, threading
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+settings = {"bootstrap.servers": sys.argv[1], "log_level": 0}
+group = Consumer({**settings, "group.id": "billing"})
+
+def work(job):
+    writer = Producer({**settings, "transactional.id": f"job-{job}", "linger.ms": 0})
+    writer.init_transactions(60)
+    for number in itertools.count(1):
+        writer.begin_transaction()
+        for partition in range(3):
+            writer.produce("ledger", b"%d" % number, b"%d" % job, partition)
+        writer.send_offsets_to_transaction([TopicPartition("ledger", job, number)], group.consumer_group_metadata(), 60)
+        writer.commit_transaction(60)
+        os.write(1, b"%d" % job)
+
+for job in range(3):
+    threading.Thread(target=work, args=(job,)).start()
+"""
+"""Prints the number of a job for each of its commits. It needs a process that can be killed: librdkafka may never return once all nodes are dead."""
+
+
 def test_no_transaction_of_a_busy_job_is_torn(tmp_path, request):
     remote = replace(request.getfixturevalue("minio"), url=f"s3://test/{uuid4().hex}")
-    archive, confirmed, stop = Archive(open_bucket(remote)), [0, 0, 0], threading.Event()
+    archive = Archive(open_bucket(remote))
 
-    def work(job, metadata):
-        writer = producer_of(cluster, **{"transactional.id": f"job-{job}"})
-        writer.init_transactions(60)
-        with suppress(KafkaException):  # the nodes are killed
-            for number in iter(lambda numbers=count(1): 0 if stop.is_set() else next(numbers), 0):
-                writer.begin_transaction()
-                for partition in range(3):
-                    writer.produce("ledger", b"%d" % number, b"%d" % job, partition)
-                writer.send_offsets_to_transaction([TopicPartition("ledger", job, number)], metadata, 15)
-                writer.commit_transaction(15)
-                confirmed[job] = number
+    def confirmed():
+        printed = jobs.output.read_text()
+        return [printed.count(str(job)) for job in range(3)]
 
-    with ProcessCluster(tmp_path / "old", 3, environment_of(remote)) as cluster, group_of(cluster) as group:
+    with ProcessCluster(tmp_path / "old", 3, environment_of(remote)) as cluster:
         make_topic(cluster, "ledger", 3)
-        jobs = [threading.Thread(target=work, args=(job, group.consumer_group_metadata())) for job in range(3)]
-        for job in jobs:
-            job.start()
-        try:
-            wait_until("transactions", lambda: min(confirmed) > 20, 120)
-            saved, number = list(confirmed), archive.newest().number
+        with BackgroundProgram(cluster, tmp_path, sys.executable, "-c", JOBS, cluster.bootstrap) as jobs:
+            wait_until("transactions", lambda: min(confirmed()) > 20 and archive.newest(), 120)
+            saved, number = confirmed(), archive.newest().number
             wait_until("backups under load", lambda: archive.newest().number > number + 5, 120)
-            assert all(now > before for now, before in zip(confirmed, saved, strict=True))
+            assert all(now > before for now, before in zip(confirmed(), saved, strict=True))
             assert any("chronik_backup_age_seconds" in node.get("/metrics")[1] for node in cluster.nodes.values())
             cluster.stop()
-        finally:
-            stop.set()
-    for job in jobs:
-        job.join()
     assert cluster.surprises() == []
     shutil.rmtree(tmp_path / "old")
 
