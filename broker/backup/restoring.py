@@ -10,16 +10,13 @@ import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from types import SimpleNamespace
-from typing import cast
 
 import msgspec
-from crc32c import crc32c
 
-from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Piece, Start, read_entries
+from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Start
 from broker.backup.downloads import Downloads
-from broker.backup.losses import Indexes, Losses, hole, moment, whole_spans
+from broker.backup.losses import Indexes, Losses, moment, whole_spans
+from broker.backup.replaying import apply_entries, begin, empty_at, flush, next_entry, replay
 from broker.config import NodeConfig, RemoteConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
@@ -27,22 +24,19 @@ from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.records import PrefixClaimed, Record, decode_records, encode_records
-from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.observer import join_state
-from broker.partition.partition import Partition, PartitionContext, TopicConfig
-from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
+from broker.partition.partition import Partition, TopicConfig
+from broker.partition.state import encode_command
 from broker.remote.access import BucketAccess
 from broker.remote.bucket import Bucket
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.remote.requests import Requests
 from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from broker.settings.live import static_settings
-from chronik._kafka.records.control import Marker, marker_batch
-from raft.api import Clock, Group
 from raft.core.membership import encode, simple
 from raft.core.replica_id import replica_of
-from wal.api import AppliedState, GroupLog, StartState, WalStore
-from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind
+from wal.api import StartState, WalStore
+from wal.entry import META_GROUP, META_TOPIC
 
 INDEXES_BYTES = 64 << 20
 """The memory budget for reading the indexes of tiered objects."""
@@ -69,7 +63,7 @@ def restore(
     tiered: list[Partition] = []
     image, voters, term = saved_image(manifest), encode(simple([replica_of(config.node_id)])), manifest.term + TERMS_AHEAD
     meta = store.create_group(META_GROUP, META_TOPIC, voters)
-    _write(store)  # from now on, no node takes the directory for an empty one
+    flush(store)  # from now on, no node takes the directory for an empty one
     defaults, losses = static_settings(config), losses or Losses()
     topics = sorted(image.topics.values(), key=lambda topic: topic.name == GROUPS_TOPIC)  # groups need the ends of the others
     chains = {one.group_id: manifest.chains.get(one.group_id, Chain()) for topic in topics for one in topic.partitions}
@@ -94,9 +88,9 @@ def restore(
                         losses.accept(name, error)
                         start, older = _earlier_groups(archive, manifest, group, name, losses), True
                     if start is not None:
-                        _begin(log, _groups_state(start.state, () if older else cut.committed, ends if older else short_ends, losses))
+                        begin(log, _groups_state(start.state, () if older else cut.committed, ends if older else short_ends, losses))
                 elif chain.index:
-                    replica, end_offset = _replay(chain, downloads, store, log, settings, cut, losses)
+                    replica, end_offset = replay(chain, downloads, store, log, settings, cut, losses)
                     older |= end_offset < chain.end_offset
                     if replica.tier.spans:
                         tiered.append(replica)
@@ -109,8 +103,8 @@ def restore(
     meta.save_hard_state(1, 0)
     others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
     records = [*_new_metadata(image, cluster_id, config.node_id, others), *([claim] if claim else [])]
-    meta.append([_next_entry(meta, encode_records(records), len(records))])
-    _write(store)
+    meta.append([next_entry(meta, encode_records(records), len(records))])
+    flush(store)
     return prefixes
 
 
@@ -178,98 +172,7 @@ def _groups_state(saved: StartState, committed: Collection[int], ends: Mapping[t
     for producer_id in {producer_id for entry in groups.entries.values() for producer_id in entry.pending}:
         groups.replay_marker(producer_id, producer_id in committed)
     losses.rewind(groups, ends)
-    return saved._replace(data=join_state(_empty_at(saved.next_offset), groups.capture()))
-
-
-def _empty_at(offset: int) -> bytes:
-    return StateEncoder().encode(empty_state()._replace(high_watermark=offset, log_start_offset=offset))
-
-
-def _begin(log: GroupLog, start: StartState) -> AppliedState:
-    state = AppliedState(start.index, start.data)
-    log.install_snapshot(start.index, start.term, start.next_offset, log.configurations[-1][1])
-    log.start_segment(state)
-    log.capture_state = lambda: state
-    return state
-
-
-def _apply(store: WalStore, partition: Partition, entries: list[Entry]) -> None:
-    log = partition.group.log
-    log.append(entries)
-    log.advance_commit(log.last_index)
-    partition.apply(entries)
-    if store.memory_bytes > store.memory_limit_bytes // 4:  # many small partitions share an fsync
-        _write(store)
-
-
-def _read_start(piece: Piece, downloads: Downloads, name: str, losses: Losses) -> Start:
-    """If it is lost, the log begins as after retention, and no entry after it has a lower term than 1."""
-    try:
-        return msgspec.msgpack.decode(downloads.take(piece), type=Start)
-    except Damaged as error:
-        losses.accept(name, error)
-        losses.lines.append(f"{name}: its queues may have lost their positions.")
-        return Start(StartState(piece.index, 1, piece.end_offset, b"", _empty_at(piece.end_offset)))
-
-
-def _replay(
-    chain: Chain, downloads: Downloads, store: WalStore, log: GroupLog, settings: TopicConfig, manifest: Manifest, losses: Losses
-) -> tuple[Partition, int]:
-    """Apply the chain as a follower would, which needs only the group's log and no timers. Then end the open transactions.
-
-    Also returns the offset that the chain has reached. Nothing after a lost piece is used, because it may have had the marker of an abort.
-    """
-    time_ms, name, whole, noted = manifest.time_ms, f"{log.topic}-{log.partition}", True, len(losses.lines)
-    start = _read_start(chain.start, downloads, name, losses) if chain.start else None
-    clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
-    partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
-    partition.configure(settings)
-    partition.restore(_begin(log, start.state) if start else None)
-    partition.attach(cast(Group, SimpleNamespace(log=log)))
-    log.capture_state = partition.capture
-    apply = partial(_apply, store, partition)
-    try:
-        for entries in read_entries(chain, downloads.take):
-            apply(
-                [
-                    Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one
-                    for one in entries
-                ]
-            )
-    except Damaged as error:
-        losses.accept(name, error)
-        whole = False
-        if partition.log_start_offset < chain.log_start_offset:
-            apply([_next_entry(log, encode_command(LogStart(chain.log_start_offset)), 0)])
-    end_offset = partition.high_watermark
-    if start is not None and partition.local_start_offset < (offset := start.state.next_offset):  # tiered, or deleted after the cut
-        tier = msgspec.structs.replace(partition.tier, version=partition.tier.version + 1, local_start_offset=offset, epochs=start.epochs)
-        if not whole and partition.log_start_offset < tier.end_offset < offset:  # the pointers to the last uploads are lost
-            losses.offsets(name, tier.end_offset, offset)
-            tier = msgspec.structs.replace(tier, end_offset=offset, spans=(*tier.spans, hole(tier.spans[-1], tier.end_offset, offset)))
-        apply([_next_entry(log, encode_command(tier if tier.end_offset >= offset else LogStart(offset)), 0)])
-    if len(losses.lines) > noted:
-        losses.offsets(name, chain.log_start_offset, partition.log_start_offset)
-        losses.offsets(name, max(end_offset, chain.log_start_offset), chain.end_offset)
-    if settings.mirror and partition.copy_state.phase != PROMOTED:
-        return partition, end_offset  # the source ends its own transactions
-    term = log.hard_state.term
-    for producer_id, first_offset in list(partition.producers.transactions.open.items()):
-        if not whole:
-            losses.lines.append(f"{name}: the transaction that begins at offset {first_offset} is aborted, because its end is lost.")
-        commit = whole and producer_id in manifest.committed
-        batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, commit), time_ms)
-        batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
-        apply([_next_entry(log, bytes(batch), 1)])
-    if (opened := _opened(partition.copy_state)) != partition.copy_state:
-        apply([_next_entry(log, encode_command(opened), 0)])
-    return partition, end_offset
-
-
-def _opened(state: CopyState) -> CopyState:
-    """The metadata is newer than the logs, so it may have ended a promotion or a revert that a log is still in. It alone keeps a topic closed."""
-    state = msgspec.structs.replace(state, closings=0)
-    return state if state == NOT_COPIED or state.phase == PROMOTED else CopyState(PROMOTED)
+    return saved._replace(data=join_state(empty_at(saved.next_offset), groups.capture()))
 
 
 async def _check_tiered(partitions: Sequence[Partition], logs: WalStore, config: RemoteConfig, buckets: BucketAccess, losses: Losses) -> set[str]:
@@ -285,25 +188,7 @@ async def _check_tiered(partitions: Sequence[Partition], logs: WalStore, config:
             raise type(error)(f"{name}: {error}") from error
         if spans != tier.spans:
             command = encode_command(msgspec.structs.replace(tier, version=tier.version + 1, spans=spans))
-            _apply(logs, partition, [_next_entry(partition.group.log, command, 0)])
+            apply_entries(logs, partition, [next_entry(partition.group.log, command, 0)])
         return urls
 
     return set().union(*await asyncio.gather(*map(check, partitions)))
-
-
-def _next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:
-    kind = EntryKind.DATA if records else EntryKind.COMMAND
-    return Entry(log.hard_state.term, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, records)
-
-
-def _write(store: WalStore) -> None:
-    """Flush everything that is staged, with the background work that makes room for it."""
-    while True:
-        job = store.next_flush() or store.next_background()
-        if store.disk_full:
-            raise BackupError("the disk is full; this node needs room for one replica of every partition")
-        if job is not None:
-            job.run()
-            job.complete()
-        elif not store.has_staged():
-            return

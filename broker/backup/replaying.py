@@ -1,0 +1,130 @@
+"""Replays the chain of one partition into an empty log, and ends its open transactions. Blocks."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import SimpleNamespace
+from typing import cast
+
+import msgspec
+from crc32c import crc32c
+
+from broker.backup.archive import BackupError, Chain, Damaged, Manifest, Piece, Start, read_entries
+from broker.backup.downloads import Downloads
+from broker.backup.losses import Losses, hole
+from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
+from broker.partition.partition import Partition, PartitionContext, TopicConfig
+from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
+from chronik._kafka.records.control import Marker, marker_batch
+from raft.api import Clock, Group
+from wal.api import AppliedState, GroupLog, StartState, WalStore
+from wal.entry import Entry, EntryKind
+
+
+def empty_at(offset: int) -> bytes:
+    return StateEncoder().encode(empty_state()._replace(high_watermark=offset, log_start_offset=offset))
+
+
+def begin(log: GroupLog, start: StartState) -> AppliedState:
+    state = AppliedState(start.index, start.data)
+    log.install_snapshot(start.index, start.term, start.next_offset, log.configurations[-1][1])
+    log.start_segment(state)
+    log.capture_state = lambda: state
+    return state
+
+
+def apply_entries(store: WalStore, partition: Partition, entries: list[Entry]) -> None:
+    log = partition.group.log
+    log.append(entries)
+    log.advance_commit(log.last_index)
+    partition.apply(entries)
+    if store.memory_bytes > store.memory_limit_bytes // 4:  # many small partitions share an fsync
+        flush(store)
+
+
+def _read_start(piece: Piece, downloads: Downloads, name: str, losses: Losses) -> Start:
+    """If it is lost, the log begins as after retention, and no entry after it has a lower term than 1."""
+    try:
+        return msgspec.msgpack.decode(downloads.take(piece), type=Start)
+    except Damaged as error:
+        losses.accept(name, error)
+        losses.lines.append(f"{name}: its queues may have lost their positions.")
+        return Start(StartState(piece.index, 1, piece.end_offset, b"", empty_at(piece.end_offset)))
+
+
+def replay(
+    chain: Chain, downloads: Downloads, store: WalStore, log: GroupLog, settings: TopicConfig, manifest: Manifest, losses: Losses
+) -> tuple[Partition, int]:
+    """Apply the chain as a follower would, which needs only the group's log and no timers. Then end the open transactions.
+
+    Also returns the offset that the chain has reached. Nothing after a lost piece is used, because it may have had the marker of an abort.
+    """
+    time_ms, name, whole, noted = manifest.time_ms, f"{log.topic}-{log.partition}", True, len(losses.lines)
+    start = _read_start(chain.start, downloads, name, losses) if chain.start else None
+    clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
+    partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
+    partition.configure(settings)
+    partition.restore(begin(log, start.state) if start else None)
+    partition.attach(cast(Group, SimpleNamespace(log=log)))
+    log.capture_state = partition.capture
+    apply = partial(apply_entries, store, partition)
+    try:
+        for entries in read_entries(chain, downloads.take):
+            apply(
+                [
+                    Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one
+                    for one in entries
+                ]
+            )
+    except Damaged as error:
+        losses.accept(name, error)
+        whole = False
+        if partition.log_start_offset < chain.log_start_offset:
+            apply([next_entry(log, encode_command(LogStart(chain.log_start_offset)), 0)])
+    end_offset = partition.high_watermark
+    if start is not None and partition.local_start_offset < (offset := start.state.next_offset):  # tiered, or deleted after the cut
+        tier = msgspec.structs.replace(partition.tier, version=partition.tier.version + 1, local_start_offset=offset, epochs=start.epochs)
+        if not whole and partition.log_start_offset < tier.end_offset < offset:  # the pointers to the last uploads are lost
+            losses.offsets(name, tier.end_offset, offset)
+            tier = msgspec.structs.replace(tier, end_offset=offset, spans=(*tier.spans, hole(tier.spans[-1], tier.end_offset, offset)))
+        apply([next_entry(log, encode_command(tier if tier.end_offset >= offset else LogStart(offset)), 0)])
+    if len(losses.lines) > noted:
+        losses.offsets(name, chain.log_start_offset, partition.log_start_offset)
+        losses.offsets(name, max(end_offset, chain.log_start_offset), chain.end_offset)
+    if settings.mirror and partition.copy_state.phase != PROMOTED:
+        return partition, end_offset  # the source ends its own transactions
+    term = log.hard_state.term
+    for producer_id, first_offset in list(partition.producers.transactions.open.items()):
+        if not whole:
+            losses.lines.append(f"{name}: the transaction that begins at offset {first_offset} is aborted, because its end is lost.")
+        commit = whole and producer_id in manifest.committed
+        batch = marker_batch(Marker(producer_id, partition.producers.applied[producer_id].epoch, term, commit), time_ms)
+        batch[:8], batch[12:16] = log.next_offset.to_bytes(8), term.to_bytes(4)  # base offset and leader epoch
+        apply([next_entry(log, bytes(batch), 1)])
+    if (opened := _opened(partition.copy_state)) != partition.copy_state:
+        apply([next_entry(log, encode_command(opened), 0)])
+    return partition, end_offset
+
+
+def _opened(state: CopyState) -> CopyState:
+    """The metadata is newer than the logs, so it may have ended a promotion or a revert that a log is still in. It alone keeps a topic closed."""
+    state = msgspec.structs.replace(state, closings=0)
+    return state if state == NOT_COPIED or state.phase == PROMOTED else CopyState(PROMOTED)
+
+
+def next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:
+    kind = EntryKind.DATA if records else EntryKind.COMMAND
+    return Entry(log.hard_state.term, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, records)
+
+
+def flush(store: WalStore) -> None:
+    """Flush everything that is staged, with the background work that makes room for it."""
+    while True:
+        job = store.next_flush() or store.next_background()
+        if store.disk_full:
+            raise BackupError("the disk is full; this node needs room for one replica of every partition")
+        if job is not None:
+            job.run()
+            job.complete()
+        elif not store.has_staged():
+            return
