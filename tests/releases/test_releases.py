@@ -78,8 +78,8 @@ def test_old_topics_keep_their_records_and_new_ones_get_the_default(cluster, rel
 
 def test_the_cluster_keeps_its_level_and_its_bucket(cluster, release):
     status = json.loads(additions.ctl(cluster, "upgrade status --format json"))
-    assert status["finalized"] == (release in WITH_BUCKET)
-    assert status["can_go_back_to"] == (None if release in WITH_BUCKET else "0.2.0")
+    assert not status["finalized"]
+    assert status["can_go_back_to"] == ("0.3.0" if release in WITH_BUCKET else "0.2.0")
     if release in WITH_BUCKET:
         assert additions.local_start_offset(cluster) >= additions.TIERED_MIN
         additions.wait_saved(cluster)
