@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import TypeVar
+from datetime import UTC, datetime
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from crc32c import crc32c
 
 from broker.remote.bucket import Bucket, BucketError, MissingObject, Readable
+from broker.remote.spans import Span
 from wal.api import StartState
 from wal.entry import Entry, range_entry
 
 MAGIC = b"CHRNBKP1"
 MANIFESTS, DATA, PROGRESS = "backup/manifests/", "backup/data/", "backup/progress/"
+LABELS = "backup/labels/"
 _NUMBER_DIGITS = 12
 _T = TypeVar("_T")
 
@@ -59,10 +62,19 @@ class Chain(msgspec.Struct, frozen=True, array_like=True):
     log_start_offset: int = 0
     read_ms: int = 0
     reader_term: int = 0
+    spans: tuple[Span, ...] | None = None
+    """The tiered objects that it points to. None if they are unknown, because 0.3.0 has written the chain."""
+    begun_ms: int = 0
+    compacted_offset: int = 0
+    """How far the log was compacted when the chain was begun."""
 
     @property
     def end_offset(self) -> int:
         return self.pieces[-1].end_offset if self.pieces else self.start.end_offset if self.start else 0
+
+    @property
+    def may_be_tiered(self) -> bool:
+        return self.index > 0 and self.spans != ()
 
     def all_pieces(self) -> tuple[Piece, ...]:
         return (self.start, *self.pieces) if self.start else self.pieces
@@ -87,6 +99,12 @@ class Manifest(msgspec.Struct, frozen=True):
     chains: dict[bytes, Chain]
     committed: tuple[int, ...] = ()
     stale: dict[bytes, int] = {}
+    keep_ms: int = 0
+    """The remote.backup_keep of its cluster; 0 if 0.3.0 has written it."""
+    history_ms: int = 0
+    """The time of the first backup of its history."""
+    requested: bool = False
+    """An operator has asked for it, so it is not thinned out."""
 
     def object_names(self) -> set[str]:
         return {name for chain in self.chains.values() for name in chain.object_names()}
@@ -101,6 +119,57 @@ class Progress(msgspec.Struct, frozen=True):
     number: int
     history: str
     chains: dict[bytes, Chain]
+
+
+class Backup(NamedTuple):
+    """The summary of a manifest. It is also the name of an empty object, the label, so that a listing describes all backups.
+
+    `history` and `tiered` are checksums: of the manifest's history, and of the ids of its partitions that may have tiered records.
+    """
+
+    number: int
+    time_ms: int
+    size_bytes: int = 0
+    keep_ms: int = 0
+    history: int = 0
+    tiered: int = 0
+    requested: bool = False
+
+    @staticmethod
+    def of(manifest: Manifest) -> Backup:
+        tiered = crc32c(b"".join(sorted(group for group, chain in manifest.chains.items() if chain.may_be_tiered)))
+        history = history_checksum(manifest.history)
+        return Backup(manifest.number, manifest.time_ms, manifest.size_bytes(), manifest.keep_ms, history, tiered, manifest.requested)
+
+    @staticmethod
+    def parse(label: str) -> Backup | None:
+        """None for a foreign name."""
+        fields = label.removeprefix(LABELS).split("-")
+        if len(fields) != len(Backup._fields) or not all(map(str.isdecimal, fields)):
+            return None
+        number, time_ms, size_bytes, keep_ms, history, tiered, requested = map(int, fields)
+        return Backup(number, time_ms, size_bytes, keep_ms, history, tiered, bool(requested))
+
+    @property
+    def label(self) -> str:
+        return f"{LABELS}{self.number:0{_NUMBER_DIGITS}}-" + "-".join(str(int(field)) for field in self[1:])
+
+    @property
+    def readable(self) -> bool:
+        """False if it has no label and its manifest is damaged. Its time is then only a lower limit."""
+        return self.history != 0
+
+
+def history_checksum(history: str) -> int:
+    """Never 0."""
+    return crc32c(history.encode()) + 1
+
+
+def _utc(time_ms: int) -> str:
+    try:
+        return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S}.{time_ms % 1000:03} UTC"
+    except (ValueError, OverflowError, OSError):
+        return f"{time_ms} ms after 1970"
 
 
 def data_name(number: int, unique: bytes) -> str:
@@ -153,6 +222,43 @@ class Archive:
     def manifest(self, number: int) -> Manifest:
         return self._unseal(manifest_name(number), Manifest)
 
+    def backups(self) -> list[Backup]:
+        """The kept backups, oldest first. Takes two listings, and reads only manifests that have no label, such as those of 0.3.0."""
+        labels: dict[int, list[Backup]] = {}
+        for _, name in self._numbered(LABELS):
+            if (labelled := Backup.parse(name)) is not None:
+                labels.setdefault(labelled.number, []).append(labelled)
+        found: list[Backup] = []
+        for number, _ in self._numbered(MANIFESTS):
+            if len(labels.get(number, ())) == 1:  # a number has several if its manifest was deleted by hand, and written again
+                found += labels[number]
+                continue
+            try:
+                found.append(Backup.of(self.manifest(number)))
+            except Damaged:
+                found.append(Backup(number, found[-1].time_ms + 1 if found else 0))
+            except MissingObject:
+                continue  # it was collected just now
+        return found
+
+    def at(self, time_ms: int) -> Manifest:
+        """The newest manifest at or before `time_ms`, of any history.
+
+        Raises BackupError, which says what there is, if all are later. Raises Damaged, and never takes an older one in its place.
+        """
+        backups = self.backups()
+        for backup in reversed(backups):
+            if backup.time_ms <= time_ms:
+                with suppress(MissingObject):  # it was collected just now
+                    manifest = self.manifest(backup.number)
+                    if manifest.time_ms <= time_ms:
+                        return manifest
+        later = [backup.time_ms for backup in backups if backup.time_ms > time_ms]
+        if not later:
+            raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
+        there_is = f"the oldest is of {_utc(min(later))}, and the newest of {_utc(max(later))}"
+        raise BackupError(f"there is no backup at or before {_utc(time_ms)}: {there_is}; choose a later time")
+
     def progress(self) -> Progress | None:
         """Progress that cannot be read only costs its uploads."""
         notes = self._numbered(PROGRESS)
@@ -169,7 +275,7 @@ class Archive:
         names = {name for _, name in found}
         if not used <= names:
             return [], names  # an older backup may be the only whole one
-        manifests = [name for number, name in self._numbered(MANIFESTS) if number < oldest.number]
+        manifests = [name for number, name in self._numbered(MANIFESTS) + self._numbered(LABELS) if number < oldest.number]
         return manifests + [name for number, name in found if number <= oldest.number and name not in used], names
 
     def read(self, piece: Piece) -> bytes:
@@ -189,6 +295,8 @@ class OwnedArchive(Archive):
         created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
         if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
             raise BackupError("another node has made a newer backup")
+        with suppress(BucketError):  # the next collection adds a label that is missing
+            self.bucket.create(Backup.of(manifest).label, b"")
 
     def note_progress(self, progress: Progress, time_ms: int) -> None:
         name = f"{PROGRESS}{progress.number:0{_NUMBER_DIGITS}}-{time_ms:015}"
