@@ -36,9 +36,9 @@ class MemoryBucket:
             raise MissingObject(name)
         return self.reply(self.objects[name][start:end])
 
-    def list(self, folder):
+    def list(self, folder, after=""):
         start = folder.rstrip("/") + "/"
-        return self.reply([Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(start)])
+        return self.reply([Stored(name, 0, 0) for name in sorted(self.objects) if name.startswith(start) and name > after])
 
     def folders(self, folder):
         return sorted({one.name.removeprefix(f"{folder}/").partition("/")[0] for one in self.list(folder)})

@@ -1,30 +1,64 @@
 """A prefix in an object store, or a directory. Every call blocks, so none belongs on the event loop.
 
-obstore does not survive a fork, so it is imported when a bucket is opened.
+A request is retried for about two seconds. A caller that nobody waits for passes `Patience`, and then outlasts longer faults.
 """
 
 from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from datetime import timedelta
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 from urllib.parse import urlsplit
 
 from broker.config import RemoteConfig
+from broker.remote.causes import cause_of
+from broker.remote.clients import make_client
 
-_RETRIES = {"max_retries": 3, "retry_timeout": timedelta(seconds=30)}
+DELETES_PER_REQUEST = 1_000
+FIRST_PAUSE_S = 0.5
+PAUSE_S_MAX = 10
+CONFLICT_ATTEMPTS = 5
+CONFLICT_PAUSE_S = 0.3
+_T = TypeVar("_T")
 
 
 class BucketError(Exception):
-    """A request has failed. A failed write may have been stored all the same."""
+    """A request has failed, and the text says why. A failed write may have been stored all the same."""
+
+
+class TransientError(BucketError):
+    """Waiting can help: the store is out of reach, overloaded or throttles. After any other error, somebody must act."""
 
 
 class MissingObject(BucketError):
     """The store says that the object does not exist."""
+
+
+class MissingBucket(BucketError):
+    """The store says that the whole bucket does not exist."""
+
+
+class DamagedObject(BucketError):
+    """The store has answered, but the object is too short or has other bytes."""
+
+
+class _WantsChecksum(BucketError):
+    """A bucket with Object Lock has refused a write."""
+
+
+class Patience(NamedTuple):
+    """Each request is repeated after a TransientError until its pauses add up to `seconds`. `report` gets the error before each, on any thread."""
+
+    seconds: float = 0
+    report: Callable[[TransientError], object] = lambda _: None
+
+
+NO_PATIENCE = Patience()
 
 
 class Stored(NamedTuple):
@@ -36,95 +70,181 @@ class Stored(NamedTuple):
 class Readable(Protocol):
     """The part of `Bucket` that needs no owner check."""
 
+    url: str
+
     def get(self, name: str, start: int = 0, end: int | None = None) -> bytes: ...
 
-    def list(self, folder: str = "") -> Sequence[Stored]: ...
+    def list(self, folder: str = "", after: str = "") -> Sequence[Stored]: ...
 
     def folders(self, folder: str) -> Sequence[str]: ...
 
 
 class Bucket:
-    """Names are relative to `url`. All methods raise BucketError, with the object's name and without the keys."""
+    """Names are relative to `url`. All methods raise BucketError, with the object's name and without the keys. Any thread may call them.
 
-    def __init__(self, config: RemoteConfig) -> None:
-        from obstore.exceptions import AlreadyExistsError, BaseError
-        from obstore.store import LocalStore, from_url
+    A directory that does not exist is empty, and is made by the first write.
+    """
+
+    def __init__(self, config: RemoteConfig, patience: Patience = NO_PATIENCE) -> None:
+        from obstore.exceptions import AlreadyExistsError, BaseError  # obstore does not survive a fork
 
         self.url = config.url.rstrip("/")
-        self._secrets = [text for text in (config.secret_key, config.access_key) if text]
-        self._failure, self._exists = BaseError, AlreadyExistsError
+        self._config = config
+        self._patience = patience
+        self._failure = BaseError
+        self._exists = AlreadyExistsError
         self._directory = Path(config.url.removeprefix("file://")) if config.url.startswith("file://") else None
-        with self._request("open", ""):
-            self._store: Any = LocalStore(self._directory, mkdir=True) if self._directory else from_url(self.url, **_options(config))
+        self._client: Any = None if self._directory else self._request("open", "", partial(make_client, config))
 
     def put(self, name: str, data: bytes) -> None:
         """Store or replace an object in one request, because the parts of an interrupted multipart upload would stay in the bucket."""
-        with self._request("write", name):
-            self._store.put(name, data, use_multipart=False)
-            self._flush(name)
+        self._write(name, lambda: self._store().put(name, data, use_multipart=False))
 
     def create(self, name: str, data: bytes) -> bool:
         """Store an object unless it exists, and return whether it holds `data` now. Rivals must therefore write different bytes."""
-        with self._request("write", name):
-            try:
-                if self._directory is None:
-                    self._store.put(name, data, mode="create")
-                else:
-                    _create_file(self._directory / name, data)
-            except (self._exists, FileExistsError):
-                if self.get(name) != data:  # our own request may have been repeated after a lost reply
-                    return False
-            self._flush(name)
-        return True
+        return self._write(name, partial(self._create, name, data))
 
     def get(self, name: str, start: int = 0, end: int | None = None) -> bytes:
-        """Return the bytes from `start` to before `end`. An object that ends earlier is an error."""
-        with self._request("read", name):
+        """Return the bytes from `start` to before `end`. Raises MissingObject, or DamagedObject if the object ends earlier."""
+
+        def read() -> bytes:
             if end is None:
-                return bytes(self._store.get(name, options={"range": {"offset": start}} if start else None).bytes())
-            data = bytes(self._store.get_range(name, start=start, end=end)) if end != start else b""
-        if len(data) != end - start:
-            raise BucketError(f"cannot read {self.url}/{name}: it has {start + len(data)} bytes, expected at least {end}")
+                return bytes(self._store().get(name, options={"range": {"offset": start}} if start else None).bytes())
+            return bytes(self._store().get_range(name, start=start, end=end)) if end != start else b""
+
+        data = self._request("read", name, read)
+        if end is not None and len(data) != end - start:
+            raise DamagedObject(f"cannot read {self.url}/{name}: it has {start + len(data)} bytes, expected at least {end}")
         return data
 
-    def list(self, folder: str = "") -> Sequence[Stored]:
-        """Return all objects below `folder`, sorted by name."""
-        with self._request("list", folder):
-            pages = self._store.list(folder.rstrip("/") or None)
+    def list(self, folder: str = "", after: str = "") -> Sequence[Stored]:
+        """Return the objects below `folder` whose names follow `after`, sorted by name."""
+
+        def read() -> Sequence[Stored]:
+            pages = self._store().list(folder.rstrip("/") or None, offset=after or None)
             return sorted(Stored(one["path"], one["size"], int(one["last_modified"].timestamp() * 1000)) for page in pages for one in page)
+
+        return self._listing(folder, read)
 
     def folders(self, folder: str) -> Sequence[str]:
         """Return the last parts of the names of the folders in `folder`."""
-        with self._request("list", folder):
-            return sorted(name.rpartition("/")[2] for name in self._store.list_with_delimiter(folder)["common_prefixes"])
+        found = self._listing(folder, lambda: self._store().list_with_delimiter(folder)["common_prefixes"])
+        return sorted(name.rpartition("/")[2] for name in found)
 
     def delete(self, names: Iterable[str]) -> None:
-        """Objects that do not exist are skipped."""
-        for name in names:
-            with self._request("delete", name), suppress(FileNotFoundError):
-                self._store.delete(name)
-
-    def _flush(self, name: str) -> None:
-        """Make a file in a directory durable, with the folders that lead to it."""
-        if self._directory is None:
-            return
-        for path in (Path(name), *Path(name).parents):
-            descriptor = os.open(self._directory / path, os.O_RDONLY)
+        """Delete in batches, and in no order. Objects that do not exist are skipped. After an error, any of the objects may be left."""
+        every = [*names]
+        for at in range(0, len(every), DELETES_PER_REQUEST):
+            some = every[at : at + DELETES_PER_REQUEST]
             try:
-                os.fsync(descriptor)  # noqa: TID251 - a failure here is one of the bucket, not of the log
-            finally:
-                os.close(descriptor)
+                self._delete(some)
+            except MissingObject:  # only S3 goes on after a missing object
+                for name in some:
+                    with suppress(MissingObject):
+                        self._delete([name])
 
-    @contextmanager
-    def _request(self, verb: str, name: str) -> Iterator[None]:
+    def _delete(self, names: Sequence[str]) -> None:
+        subject = names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1} more"
+        self._request("delete", subject, lambda: self._store().delete(names))
+
+    def _store(self) -> Any:
+        if self._client is None and self._directory is not None:
+            from obstore.store import LocalStore
+
+            self._directory.stat()  # raises FileNotFoundError, as a missing object does
+            self._client = LocalStore(self._directory)
+        return self._client
+
+    def _listing(self, folder: str, read: Callable[[], Sequence[_T]]) -> Sequence[_T]:
+        if self._directory is not None and self._request("list", folder, partial(_is_missing, self._directory)):
+            return []
+        return self._request("list", folder, read)
+
+    def _write(self, name: str, write: Callable[[], _T]) -> _T:
+        """Checksums are sent only once the store asks for them, because they cost CPU time, and some stores refuse them."""
+
+        def durably() -> _T:
+            if self._directory is None:
+                return write()
+            self._directory.mkdir(parents=True, exist_ok=True)
+            result = write()
+            _flush(self._directory, name)
+            return result
+
         try:
-            yield
-        except (self._failure, OSError, ValueError) as error:
-            reason = " ".join(str(error).partition("Debug source")[0].split())
-            for secret in self._secrets:
+            return self._request("write", name, durably)
+        except _WantsChecksum:
+            self._client = self._request("open", "", partial(make_client, self._config, checksums=True))
+            return self._request("write", name, durably)
+
+    def _create(self, name: str, data: bytes) -> bool:
+        """S3 refuses a write while a rival's is under way, and that one may still fail. The name is then free again."""
+        for _ in range(CONFLICT_ATTEMPTS):
+            with suppress(self._exists, FileExistsError):
+                if self._directory is None:
+                    self._store().put(name, data, mode="create")
+                else:
+                    _create_file(self._directory / name, data)
+                return True
+            with suppress(MissingObject):
+                return self.get(name) == data  # our own request may have been repeated after a lost reply
+            time.sleep(CONFLICT_PAUSE_S)
+        raise TransientError(f"cannot write {self.url}/{name}: the store reports a rival write, but has no such object")
+
+    def _request(self, verb: str, name: str, send: Callable[[], _T]) -> _T:
+        left_s = self._patience.seconds
+        pause_s = FIRST_PAUSE_S
+        while True:
+            try:
+                return self._send(verb, name, send)
+            except TransientError as error:
+                if left_s <= 0:
+                    raise
+                self._patience.report(error)
+            time.sleep(pause_s)
+            left_s -= pause_s
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+    def _send(self, verb: str, name: str, send: Callable[[], _T]) -> _T:
+        """The library's exception is not chained, because its text may have a key."""
+        try:
+            return send()
+        except (self._failure, OSError, ValueError, NotImplementedError) as error:
+            cause = cause_of(str(error))
+            reason = cause.reason
+            for secret in filter(None, (self._config.secret_key, self._config.access_key)):
                 reason = reason.replace(secret, "[hidden]")
-            kind = MissingObject if verb == "read" and isinstance(error, FileNotFoundError) else BucketError
+            kind = BucketError
+            if cause.transient:
+                kind = TransientError
+            elif cause.no_bucket:
+                kind = MissingBucket
+            elif cause.too_short:
+                kind = DamagedObject
+            elif cause.wants_checksum:
+                kind = _WantsChecksum
+            elif isinstance(error, FileNotFoundError) and verb in ("read", "delete"):
+                kind = MissingObject
             raise kind(f"cannot {verb} {self.url}/{name}: {reason}") from None
+
+
+def _is_missing(directory: Path) -> bool:
+    """Other errors, such as a missing right or a stale mount, must not pass for an empty directory."""
+    try:
+        directory.stat()
+    except FileNotFoundError:
+        return True
+    return False
+
+
+def _flush(directory: Path, name: str) -> None:
+    """Make a file durable, with the folders that lead to it."""
+    for path in (Path(name), *Path(name).parents):
+        descriptor = os.open(directory / path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)  # noqa: TID251 - a failure here is one of the bucket, not of the log
+        finally:
+            os.close(descriptor)
 
 
 def _create_file(path: Path, data: bytes) -> None:
@@ -139,20 +259,6 @@ def _create_file(path: Path, data: bytes) -> None:
         os.link(aside, path)
     finally:
         aside.unlink(missing_ok=True)
-
-
-def _s3_options(config: RemoteConfig) -> dict[str, str]:
-    """Over TLS the bodies are not signed, because their SHA-256 can take more CPU time than all the rest of an upload."""
-    given = {"endpoint": config.endpoint, "region": config.region, "access_key_id": config.access_key, "secret_access_key": config.secret_key}
-    endpoint = config.endpoint or os.environ.get("AWS_ENDPOINT_URL") or os.environ.get("AWS_ENDPOINT", "")
-    if not endpoint.startswith("http://") and "AWS_UNSIGNED_PAYLOAD" not in os.environ:
-        given["unsigned_payload"] = "true"
-    return {name: value for name, value in given.items() if value}
-
-
-def _options(config: RemoteConfig) -> dict[str, Any]:
-    plain = {"client_options": {"allow_http": True}} if config.endpoint.startswith("http://") else {}
-    return {"retry_config": _RETRIES, **plain, **(_s3_options(config) if config.url.startswith("s3:") else {})}
 
 
 def problems_of(config: RemoteConfig) -> Iterator[str]:
@@ -175,8 +281,8 @@ def _is_url(text: str, schemes: Sequence[str]) -> bool:
     return parts.scheme in schemes and bool(parts.hostname) and "@" not in text and not parts.query and not parts.fragment
 
 
-def open_bucket(config: RemoteConfig) -> Bucket:
-    """Creates a directory that is missing. Raises BucketError."""
+def open_bucket(config: RemoteConfig, patience: Patience = NO_PATIENCE) -> Bucket:
+    """Makes no request. Raises BucketError."""
     if problems := "; ".join(problems_of(config)):
         raise BucketError(problems)
-    return Bucket(config)
+    return Bucket(config, patience)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from operator import methodcaller
 from typing import Protocol, TypeVar
 
-from broker.remote.bucket import Bucket, BucketError, Readable
+from broker.remote.bucket import DELETES_PER_REQUEST, Bucket, BucketError, Readable, TransientError
 from broker.remote.requests import Requests
 
-DELETES_PER_CHECK = 100
+DELETES_PER_CHECK = DELETES_PER_REQUEST
+RETRY_PAUSE_S = 5
 _T = TypeVar("_T")
 
 
@@ -52,16 +54,18 @@ class Store:
         """Upload an object under a name that no other data will ever have. `retries` are in addition to those of `Bucket`."""
         try:
             await self.write(lambda bucket: bucket.put(name, data))
-        except BucketError:
+        except BucketError as error:
             if not retries:
                 raise
+            if isinstance(error, TransientError):
+                await asyncio.sleep(RETRY_PAUSE_S)
             await self.put(name, data, retries - 1)
         else:
             self.written_bytes += len(data)
 
     async def delete(self, names: Sequence[str]) -> None:
-        """A lease is not enough here, because a new owner may need the objects."""
+        """Delete in batches, and in no order within one. A lease is not enough here, because a new owner may need the objects."""
         for at in range(0, len(names), DELETES_PER_CHECK):
             some = names[at : at + DELETES_PER_CHECK]
             await self._owner.check(fresh=True)
-            await self._requests.call(methodcaller("delete", some), len(some))
+            await self._requests.call(methodcaller("delete", some))

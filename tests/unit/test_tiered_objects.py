@@ -10,7 +10,8 @@ from broker.config import RemoteConfig
 from broker.partition.config import TopicConfig
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
-from broker.remote.bucket import BucketError, _s3_options
+from broker.remote.bucket import BucketError
+from broker.remote.clients import s3_options
 from broker.remote.spans import check_bytes, unpack_index
 from broker.tiering import objects
 from broker.tiering.cache import SpanCache
@@ -89,7 +90,7 @@ def test_a_new_replica_ends_unlimited_local_retention(settings, voter, unfinishe
 
 @pytest.mark.parametrize(("endpoint", "unsigned"), [("https://127.0.0.1:1", True), ("http://127.0.0.1:1", False)])
 def test_bodies_are_signed_without_tls(endpoint, unsigned):
-    assert ("unsigned_payload" in _s3_options(RemoteConfig(endpoint=endpoint))) == unsigned
+    assert ("unsigned_payload" in s3_options(RemoteConfig(endpoint=endpoint))) == unsigned
 
 
 def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys):
