@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 import msgspec
 from crc32c import crc32c
 
-from broker.backup.archive import BackupError, Damaged, read_part
+from broker.backup.archive import BackupError, Damaged
 from broker.coordinator.groups.state import GroupsState
-from broker.remote.bucket import BucketError, Readable
+from broker.remote.bucket import BucketError, DamagedObject, MissingObject
 from broker.remote.requests import Requests
 from broker.remote.spans import Span, unpack_index
 
@@ -55,20 +55,18 @@ def hole(like: Span, first_offset: int, end_offset: int) -> Span:
 
 @dataclass(frozen=True, slots=True)
 class Indexes:
-    """Reads the indexes of tiered objects. `bucket_at` opens a URL."""
+    """Reads the indexes of tiered objects."""
 
     requests: Requests
-    bucket_at: Callable[[str], Readable]
 
     async def children(self, span: Span) -> tuple[Span, ...]:
         """Raises Damaged, or BackupError if the bucket does not answer."""
         try:
             return unpack_index(await self.requests.download(span))
-        except BucketError:
-            try:  # a second read tells a lost object from a bucket that is away
-                return unpack_index(read_part(self.bucket_at(span.url), span.name, span.position, span.length, span.crc))
-            except BucketError as error:
-                raise BackupError(str(error)) from error
+        except (DamagedObject, MissingObject) as error:
+            raise Damaged(str(error)) from error
+        except BucketError as error:
+            raise BackupError(str(error)) from error
 
 
 async def whole_spans(indexes: Indexes, spans: Sequence[Span], start: int, name: str, losses: Losses, urls: set[str]) -> tuple[Span, ...]:
@@ -80,7 +78,7 @@ async def whole_spans(indexes: Indexes, spans: Sequence[Span], start: int, name:
     for span in spans:
         if not span.level or span.end_offset <= start:
             found.append(span)
-            urls.update([span.url] if span.end_offset > start and span.length else ())
+            urls.update([indexes.requests.found_at(span)] if span.end_offset > start and span.length else ())
             continue
         try:
             children = await indexes.children(span)

@@ -23,6 +23,7 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTION
 from broker.memory import MemoryBudget
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.operations.prefixes import read_only_prefixes
 from broker.metadata.records import PrefixClaimed, Record, decode_records, encode_records
 from broker.partition.observer import join_state
 from broker.partition.partition import Partition, TopicConfig
@@ -62,6 +63,7 @@ def restore(
     """Returns the URLs at which tiered records stay. Everything is fsynced by then. `claim`: see `take_over`. Raises BackupError."""
     tiered: list[Partition] = []
     image, voters, term = saved_image(manifest), encode(simple([replica_of(config.node_id)])), manifest.term + TERMS_AHEAD
+    image = replace(image, prefixes=read_only_prefixes(image, archive.bucket.url))
     meta = store.create_group(META_GROUP, META_TOPIC, voters)
     flush(store)  # from now on, no node takes the directory for an empty one
     defaults, losses = static_settings(config), losses or Losses()
@@ -99,7 +101,7 @@ def restore(
             ends[place] = log.next_offset
             if older:
                 short_ends[place] = log.next_offset
-    prefixes = asyncio.run(_check_tiered(tiered, store, config.remote, buckets, losses)) if tiered else set()
+    prefixes = asyncio.run(_check_tiered(tiered, store, list(image.prefixes), config.remote, buckets, losses)) if tiered else set()
     meta.save_hard_state(1, 0)
     others = sorted({seed.node_id for seed in config.seeds} - {config.node_id})
     records = [*_new_metadata(image, cluster_id, config.node_id, others), *([claim] if claim else [])]
@@ -175,10 +177,11 @@ def _groups_state(saved: StartState, committed: Collection[int], ends: Mapping[t
     return saved._replace(data=join_state(empty_at(saved.next_offset), groups.capture()))
 
 
-async def _check_tiered(partitions: Sequence[Partition], logs: WalStore, config: RemoteConfig, buckets: BucketAccess, losses: Losses) -> set[str]:
+async def _check_tiered(
+    partitions: Sequence[Partition], logs: WalStore, urls: Sequence[str], config: RemoteConfig, buckets: BucketAccess, losses: Losses
+) -> set[str]:
     """Read the index at the end of each tiered object, and return their URLs."""
-    requests = Requests(config, buckets, MemoryBudget(INDEXES_BYTES))
-    indexes = Indexes(requests, lambda url: buckets.open(replace(config, url=url)))
+    indexes = Indexes(Requests(config, buckets, MemoryBudget(INDEXES_BYTES), lambda: urls))
 
     async def check(partition: Partition) -> set[str]:
         name, tier, start = f"{partition.topic}-{partition.index}", partition.tier, partition.log_start_offset

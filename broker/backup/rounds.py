@@ -22,7 +22,7 @@ from broker.backup.source import Request, Response, Step, place_of
 from broker.backup.verifying import Verified, Verifier
 from broker.metadata.builder import image_records
 from broker.metadata.image import MetadataImage
-from broker.metadata.operations.prefixes import origin_of
+from broker.metadata.operations.prefixes import origin_of, read_only_prefixes
 from broker.metadata.records import encode_records
 from broker.remote.bucket import BucketError, MissingObject
 from broker.remote.store import Store
@@ -189,9 +189,9 @@ class Rounds:
         return ""
 
     def _encode(self, image: MetadataImage) -> bytes:
-        """Owner records and the answers to operations are left out, because a backup changes them itself."""
+        """Tokens of owner records and the answers to operations are left out, because a backup changes them itself."""
         if self._metadata[0] != image.version:
-            self._metadata = image.version, encode_records(image_records(replace(image, prefixes={}, answers={})))
+            self._metadata = image.version, encode_records(image_records(replace(image, prefixes=read_only_prefixes(image), answers={})))
         return self._metadata[1]
 
     async def _publish(self, manifest: Manifest) -> None:

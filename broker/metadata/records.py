@@ -281,7 +281,9 @@ class TokensChanged(RecordBase, frozen=True, omit_defaults=True):
 
 class PrefixClaimed(RecordBase, frozen=True, omit_defaults=True):
     """The cluster may have written these `tokens` to the owner records under `url`. `origin`: its first id. `history` changes when it takes the
-    prefix over. `places`: the addresses of its brokers. `directories`: what tells their data directories from copies."""
+    prefix over. `places`: the addresses of its brokers. `directories`: what tells their data directories from copies.
+
+    Without `tokens`, the cluster has only inherited the prefix from a backup, and reads tiered objects there."""
 
     url: str
     origin: str

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from crc32c import crc32c
 
-from broker.remote.bucket import BucketError
+from broker.remote.bucket import DamagedObject
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -31,9 +31,10 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 _spans = msgspec.msgpack.Decoder(tuple[Span, ...])
 
 
-def check_bytes(span: Span, data: bytes) -> bytes:
+def check_bytes(span: Span, data: bytes, url: str = "") -> bytes:
+    """`url`: where the bytes were read, if that may not be `span.url`."""
     if len(data) != span.length or crc32c(data) != span.crc:
-        raise BucketError(f"{span.url}/{span.name} is damaged: wrong checksum for offsets {span.first_offset} to {span.end_offset - 1}")
+        raise DamagedObject(f"{url or span.url}/{span.name} is damaged: wrong checksum for offsets {span.first_offset} to {span.end_offset - 1}")
     return data
 
 

@@ -18,7 +18,16 @@ def places_of(image: MetadataImage) -> dict[int, str]:
 
 def origin_of(image: MetadataImage) -> str:
     """The id that the cluster had when it first used a bucket."""
-    return next((claim.origin for claim in image.prefixes.values()), image.cluster_id)
+    return next((claim.origin for claim in image.prefixes.values() if claim.tokens), image.cluster_id)
+
+
+def read_only_prefixes(image: MetadataImage, *more: str) -> dict[str, PrefixClaimed]:
+    """The prefixes of `image` and then `more`, without the tokens that let a cluster write there. Nodes look for tiered objects in all of them.
+
+    A backup saves these, and a restore adds the URL that it reads. So a copy of a prefix serves in place of the one that the pointers name.
+    """
+    urls = [url for url in image.prefixes if url not in more] + list(more)
+    return {url: PrefixClaimed(url, origin_of(image), "", ()) for url in urls}
 
 
 class ClaimPrefix(OperationBase, frozen=True, omit_defaults=True):

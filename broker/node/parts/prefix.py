@@ -86,7 +86,8 @@ class Prefix:
             return False
         if self.ownership.refusal:
             return True  # its cause may have ended
-        if self._url not in self._base.image().prefixes:
+        claim = self._base.image().prefixes.get(self._url)
+        if claim is None or not claim.tokens:
             return False  # a cluster that has never written to the prefix makes no request
         return self.ownership.owes_record(now_ms) or self._others_moved()
 

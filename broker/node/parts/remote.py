@@ -15,7 +15,7 @@ class Remote:
     """The constructor makes no request."""
 
     def __init__(self, base: NodeBase) -> None:
-        requests = Requests(base.config.remote, base.buckets, base.memory)
+        requests = Requests(base.config.remote, base.buckets, base.memory, lambda: list(base.image().prefixes))
         self.prefix = Prefix(base, requests)
         self.cache = SpanCache(requests)
         self.tier_store = Store(requests, self.prefix.ownership)
