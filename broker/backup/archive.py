@@ -83,6 +83,13 @@ class Chain(msgspec.Struct, frozen=True, array_like=True):
         return {piece.name for piece in self.all_pieces()}
 
 
+class NodeSettings(msgspec.Struct, frozen=True):
+    """From the controller's own configuration (`broker.backup.node_settings`). Later versions may add `features`."""
+
+    settings: dict[str, str]
+    features: tuple[str, ...]
+
+
 class Manifest(msgspec.Struct, frozen=True):
     """A whole backup. `origin`: the cluster's first id. `term`: the highest of any partition.
 
@@ -105,6 +112,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """The time of the first backup of its history."""
     requested: bool = False
     """An operator has asked for it, so it is not thinned out."""
+    node_settings: NodeSettings | None = None  # None in a backup of 0.3.0
 
     def object_names(self) -> set[str]:
         return {name for chain in self.chains.values() for name in chain.object_names()}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
 
-from broker.backup.archive import Chain, Manifest, Progress
+from broker.backup.archive import Chain, Manifest, NodeSettings, Progress
 from broker.backup.cutting import ClusterCut, End
 from broker.metadata.image import MetadataImage
 
@@ -35,6 +35,7 @@ class Plan:
     """See `Manifest`."""
     repaired: set[str]
     """The unusable objects that the new manifest no longer names."""
+    node_settings: NodeSettings | None = None
 
     def manifest(self, origin: str, time_ms: int) -> Manifest:
         """The manifest, once all uploads have reached the cut."""
@@ -42,10 +43,24 @@ class Plan:
         current = self.unchanged | progress.chains
         chains = self.carried | {group: current[group] for group in cut.ends}
         terms = [end.term for end in cut.ends.values()] + [chain.term for chain in self.carried.values()]
-        return Manifest(progress.number, origin, progress.history, time_ms, max(terms, default=0), self.metadata, chains, cut.committed, self.stale)
+        term = max(terms, default=0)
+        return Manifest(
+            progress.number,
+            origin,
+            progress.history,
+            time_ms,
+            term,
+            self.metadata,
+            chains,
+            cut.committed,
+            self.stale,
+            node_settings=self.node_settings,
+        )
 
 
-def plan_round(last: Manifest | None, progress: Progress, unusable: Set[str], cut: ClusterCut, metadata: bytes) -> Plan:
+def plan_round(
+    last: Manifest | None, progress: Progress, unusable: Set[str], cut: ClusterCut, metadata: bytes, node_settings: NodeSettings | None = None
+) -> Plan:
     """`progress` has the number and the history of the next manifest. `unusable`: objects that are missing or damaged."""
     saved = last.chains if last is not None and last.history == progress.history else {}
     # A partition without a leader cannot be uploaded again, so it keeps even a chain with unusable objects.
@@ -65,8 +80,11 @@ def plan_round(last: Manifest | None, progress: Progress, unusable: Set[str], cu
         else:
             unchanged[group] = chain
 
-    publishes = bool(uploads) or bool(repaired) or not _describes(last, progress.history, metadata, cut, stale)
-    return Plan(cut, metadata, publishes, Progress(progress.number, progress.history, begun), uploads, unchanged, carried, stale, repaired)
+    has_other_settings = last is not None and last.node_settings != node_settings
+    publishes = bool(uploads) or bool(repaired) or has_other_settings or not _describes(last, progress.history, metadata, cut, stale)
+    return Plan(
+        cut, metadata, publishes, Progress(progress.number, progress.history, begun), uploads, unchanged, carried, stale, repaired, node_settings
+    )
 
 
 def _needs_upload(chain: Chain, end: End, begun: bool) -> bool:

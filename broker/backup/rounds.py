@@ -15,7 +15,7 @@ from itertools import islice
 
 import msgspec
 
-from broker.backup.archive import Archive, BackupError, Chain, Manifest, OwnedArchive, Progress
+from broker.backup.archive import Archive, BackupError, Chain, Manifest, NodeSettings, OwnedArchive, Progress
 from broker.backup.cutting import ClusterCut, cut_cluster
 from broker.backup.planning import Plan, may_go_on_without, plan_round
 from broker.backup.source import Request, Response, Step, place_of
@@ -45,6 +45,7 @@ class RoundContext:
     call: Callable[[int, bytes, int], Awaitable[bytes]]
     wall_time_ms: Callable[[], int]
     new_id: Callable[[], bytes]
+    node_settings: Callable[[MetadataImage], NodeSettings | None] = lambda _: None
 
 
 class Rounds:
@@ -146,7 +147,7 @@ class Rounds:
         if not self._is_current(self._progress):
             self._progress = Progress(self._next_number(), self._history(), {})
         attempt, time_ms, cut = await self._cut()
-        plan = plan_round(self.last, self._progress, self.unusable, cut, self._encode(cut.image))
+        plan = plan_round(self.last, self._progress, self.unusable, cut, self._encode(cut.image), self._context.node_settings(cut.image))
         self._progress = plan.progress
         if plan.publishes:
             overtaken = await self._upload(plan, attempt, time_ms)

@@ -89,6 +89,8 @@ class Mirror(msgspec.Struct, frozen=True, omit_defaults=True):
     copied_acls: tuple[Acl, ...] = ()
     handovers: dict[str, Handover] = {}
     quotas: bool = False
+    detached: bool = False
+    """By a restore, at feature level 9: nothing is sent to the source until the mirror is resumed."""
 
 
 class TopicOrigin(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -78,6 +78,8 @@ class RunningMirror:
 
     def run(self) -> None:
         self._find_copies()
+        if self.mirror.detached:
+            return
         self._look_up.maybe_start(at_once=self.fetcher.lacks_leaders)
         for job in self.jobs:
             job.maybe_start()

@@ -10,6 +10,7 @@ import msgspec
 
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.mirrors import EndPromotion, find_mirror, handover_of, is_promoting
 from broker.mirror.closing import Door, move_doors
@@ -33,6 +34,10 @@ QUICK_MS, SLOW_MS = 3_000, 45_000
 
 _Answer = TypeVar("_Answer")
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.decode
+
+
+def _way_to_source(mirror: Mirror) -> tuple[object, ...]:
+    return mirror.servers, mirror.cluster_id, mirror.access, mirror.detached
 
 
 class Mirrors:
@@ -66,7 +71,7 @@ class Mirrors:
         wanted = {name: mirror for name, mirror in new.mirrors.items() if not mirror.ended or name in copies}
         for name, running in list(self.running.items()):
             before, now = running.mirror, wanted.get(name)
-            if now is None or (now.servers, now.cluster_id, now.access) != (before.servers, before.cluster_id, before.access):
+            if now is None or _way_to_source(now) != _way_to_source(before):
                 self.running.pop(name).source.close()
         for name, mirror in wanted.items():
             if name not in self.running:

@@ -24,6 +24,7 @@ EARLIEST, LATEST = -2, -1
 NO_TOPIC_ID = bytes(16)
 TOPICS_PER_REQUEST = 50
 SHARE = "share"
+DETACHED = "the mirror was restored from a backup, and does not contact its source until: kraft-ctl mirror resume {}"
 _CHECKS = (
     (MetadataRequest, 10, "has no topic ids, so a topic that is created again may go unnoticed"),
     (MetadataRequest, 7, "has no leader epochs, so a truncation is noticed only while the source is shorter than the copy"),
@@ -81,6 +82,7 @@ class Source:
     def __init__(self, mirror: Mirror) -> None:
         self._servers = [split_address(server) for server in mirror.servers]
         self._access = mirror.access
+        self._refusal = DETACHED.format(mirror.name) if mirror.detached else ""
         self._tokens = BearerTokens(mirror.access)
         self._tls: ssl.SSLContext | None = None
         self._connections: dict[tuple[tuple[str, int], bool], Connection] = {}
@@ -103,6 +105,8 @@ class Source:
     def _at(self, address: tuple[str, int], fetching: bool = False) -> Connection:
         if self.closed:
             raise SourceError("the mirror was changed")
+        if self._refusal:
+            raise SourceError(self._refusal)
         if self._access.tls and self._tls is None:
             try:
                 self._tls = client_context(self._access)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from broker.settings import TOPIC_SETTINGS, in_unit_of_topics
 from broker.settings.definition import SettingValue, parse
+from broker.settings.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 from broker.settings.schemas import SchemaRules, schema_rules
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.records.compression import CODEC_NAMES
@@ -61,6 +62,7 @@ class TopicConfig:
     delete_on_disable: bool = False
     local_retention_ms: int = -2  # negative: as long as the records exist
     local_retention_bytes: int = -2
+    pause: Pause = NO_PAUSE
 
     @staticmethod
     def parse(configs: Mapping[str, str], defaults: Mapping[str, object] | None = None, file_bytes_max: int = _INT_MAX) -> TopicConfig:
@@ -102,6 +104,7 @@ class TopicConfig:
             delete_on_disable=source.text("remote.log.delete.on.disable", "").lower() == "true",
             local_retention_ms=source.number("local.retention.ms", -2, -2, _LONG_MAX),
             local_retention_bytes=source.number("local.retention.bytes", -2, -2, _LONG_MAX),
+            pause=parse_pause(source.text(RETENTION_PAUSE, "")),
             throttled_leaders=source.items("leader.replication.throttled.replicas"),
             throttled_followers=source.items("follower.replication.throttled.replicas"),
         )

@@ -57,7 +57,7 @@ def expired(
             reasons.append(f"the log is larger than retention.bytes={config.retention_bytes}")
     by_size = count
     if config.retention_ms >= 0:
-        while count < committed and now_ms - _newest_ms(held, count, now_ms) > config.retention_ms:
+        while count < committed and now_ms - config.pause.age_begins_ms(_newest_ms(held, count, now_ms)) > config.retention_ms:
             if grace and now_ms - min(ended_ms(held, count, now_ms), grace.appended_ms) < min(grace.length_ms, config.retention_ms):
                 break
             count += 1

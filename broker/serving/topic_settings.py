@@ -16,6 +16,7 @@ from broker.settings import (
     topic_default,
     unknown_setting,
 )
+from broker.settings.inherited import INHERITED, is_configured
 from broker.settings.kept import stored_value
 
 
@@ -118,6 +119,8 @@ class SettingsView(NamedTuple):
                 origins.append(Origin(name, given[name], source))
         if name in self.settings.configured:
             origins.append(Origin(name, format_value(self.settings[name]), ConfigSource.STATIC_BROKER))
+        elif name in self.dynamic.get(INHERITED, {}) and not is_configured(name, self.settings.configured):
+            origins.append(Origin(name, self.dynamic[INHERITED][name], ConfigSource.STATIC_BROKER))
         if name in BROKER_SETTINGS:
             origins.append(Origin(name, format_value(definition.default_value), ConfigSource.DEFAULT))
         return origins

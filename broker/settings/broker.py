@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Form, Range, SettingDefinition, SettingType, Valid
 from broker.settings.groups import GROUP_BROKER_SETTINGS
+from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.topic import COMPRESSION_TYPES, NEVER_UNCLEAN, ONE_ENTRY, TIMESTAMP_TYPES
 from chronik._kafka.security.credentials import MECHANISMS
 
@@ -377,6 +378,14 @@ _OWN = (
         "0",
         "Not in Kafka: how long a deleted topic can be restored with kraft-ctl topic undelete. Its data needs disk space meanwhile.",
         _NOT_NEGATIVE,
+        acts=True,
+    ),
+    _dynamic(
+        RETENTION_PAUSE,
+        _T.STRING,
+        "",
+        "Not in Kafka: a span of time that does not count towards the age of records and offsets. A restore sets it (docs/operations/backup.md).",
+        Form(f"|{PAUSE_FORM}", "empty, or FROM-UNTIL in milliseconds since 1970"),
         acts=True,
     ),
 )

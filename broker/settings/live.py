@@ -1,7 +1,8 @@
 """Current broker settings: static ones from the configuration, overridden by dynamic ones from `__meta`.
 
-Precedence: dynamic for this broker, dynamic for all brokers, configuration. Stored values that are invalid (written by another version) and read-only
-settings are ignored. `chronik.topic.undelete.ms` acts only if it is set for all brokers: every leader of `__meta` must delete data at the same time.
+Precedence: dynamic for this broker, dynamic for all brokers, configuration, inherited in a restore. Stored values that are invalid (written by
+another version) and read-only settings are ignored.
+`chronik.topic.undelete.ms` acts only if it is set for all brokers: every leader of `__meta` must delete data at the same time.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from broker.settings import StaticSettings, broker_settings
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
 from broker.settings.endpoints import items
+from broker.settings.inherited import inherited_settings
 from broker.settings.kept import stored_value
 from chronik._base.address import join_address
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER
@@ -84,6 +86,7 @@ class LiveSettings(Mapping[str, object]):
     def update(self, dynamic: Mapping[int, Mapping[str, str]]) -> set[str]:
         """Apply the dynamic settings of a metadata image (by broker id, -1 = all brokers). Returns the names whose value changed."""
         now = self._configured()
+        now.update(inherited_settings(dynamic, self.static.configured))
         for broker in (ALL_BROKERS, self.node_id):
             for name, text in dynamic.get(broker, {}).items():
                 if name != KEEP_DELETED or broker == ALL_BROKERS:

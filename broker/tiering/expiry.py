@@ -59,12 +59,13 @@ async def expired_offset(cache: SpanCache, partition: Partition, now_ms: int) ->
         if span.end_offset <= offset:
             continue
         whole = span.first_offset >= offset or not span.level
-        if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < now_ms - span.newest_ms:
+        aging_since_ms = config.pause.age_begins_ms(span.newest_ms)
+        if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < now_ms - aging_since_ms:
             offset, surplus = span.end_offset, surplus - span.size_bytes
         elif span.level:
             stack += reversed(await cache.children(span))
         else:
-            return offset, span.newest_ms + config.retention_ms if config.retention_ms >= 0 else NEVER_MS
+            return offset, aging_since_ms + config.retention_ms if config.retention_ms >= 0 else NEVER_MS
     return offset, NEVER_MS
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.settings import int_setting
+from broker.settings.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 
 _MINUTE_MS = 60_000
 MEMBERS_MAX = 5_000
@@ -23,6 +24,7 @@ class GroupConfig(NamedTuple):
     metadata_bytes_max: int = 4096
     retention_ms: int = 7 * 24 * 60 * _MINUTE_MS
     retention_check_ms: int = 600_000
+    pause: Pause = NO_PAUSE
 
     @staticmethod
     def parse(settings: Mapping[str, object]) -> GroupConfig:
@@ -36,4 +38,5 @@ class GroupConfig(NamedTuple):
             number("offset.metadata.max.bytes"),
             number("offsets.retention.minutes") * _MINUTE_MS,
             number("offsets.retention.check.interval.ms"),
+            parse_pause(settings.get(RETENTION_PAUSE)),
         )

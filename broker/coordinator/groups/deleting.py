@@ -25,10 +25,9 @@ SMALL_GROUP_BYTES = 4 * 1024
 
 
 class Deleter:
-    __slots__ = ("_config", "_find", "_state")
+    __slots__ = ("_find", "_state")
 
-    def __init__(self, config: GroupConfig, state: GroupsState, find: FindGroup) -> None:
-        self._config = config
+    def __init__(self, state: GroupsState, find: FindGroup) -> None:
         self._state = state
         self._find = find
 
@@ -78,7 +77,7 @@ class Deleter:
         records = yield from _tombstones(group_id, entry, _with_pending(entry, [topic]), is_old)
         yield Outcome(None, records)
 
-    def expire(self, group_id: str, now_ms: int) -> Iterator[Outcome[None]]:
+    def expire(self, group_id: str, now_ms: int, config: GroupConfig) -> Iterator[Outcome[None]]:
         """Delete offsets that were unused for the retention time, then the group if it has no offsets left. `now_ms`: wall clock, like the stored
         timestamps."""
         entry = self._state.entries.get(group_id)
@@ -96,7 +95,8 @@ class Deleter:
                 return False
             if value.expire_timestamp_ms >= 0:
                 return now_ms >= value.expire_timestamp_ms
-            return now_ms >= max(since_ms, value.commit_timestamp_ms) + self._config.retention_ms
+            used_ms = max(since_ms, value.commit_timestamp_ms)
+            return now_ms >= config.pause.age_begins_ms(used_ms) + config.retention_ms
 
         records = yield from _tombstones(group_id, entry, _committed(entry, topics), has_expired)
         all_gone = len(records) == sum(map(len, entry.offsets.values()))

@@ -93,6 +93,7 @@ class GroupsMachine:
         "_leadership",
         "_memory",
         "_responses",
+        "_settings",
         "_shard",
         "_timers",
         "_wall_time_ms",
@@ -117,6 +118,7 @@ class GroupsMachine:
     ) -> None:
         """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`."""
         self._config = config
+        self._settings = settings
         self._clock = clock
         self._memory = memory
         self._kinds = kinds or {}
@@ -130,7 +132,7 @@ class GroupsMachine:
         self.rebalancer = Rebalancer(config, GroupContext(clock, wall_time_ms, new_id, self._later, memory), self._stored)
         surroundings = Surroundings(clock, wall_time_ms, new_id, image, {} if settings is None else settings, self._check_growth, self._check_memory)
         self.managed = ManagedGroups(list(self._kinds), surroundings, self.state, self.rebalancer, lambda: self.shard)
-        self._deleter = Deleter(config, self.state, self.find)
+        self._deleter = Deleter(self.state, self.find)
         limit = SizeLimit(STATE_BYTES_MAX, lambda: self.state.size_bytes + self.shard.coming_bytes, clock)
         self.offsets = OffsetManager(config, self.state, self.find, limit, has_room)
 
@@ -459,7 +461,8 @@ class GroupsMachine:
 
     def _expire_offsets(self) -> None:
         self._schedule_expiry()
-        self._for_all(lambda group_id: self._deleter.expire(group_id, self._wall_time_ms()))
+        config = GroupConfig.parse(self._settings) if self._settings else self._config  # `__meta` adds settings after the start
+        self._for_all(lambda group_id: self._deleter.expire(group_id, self._wall_time_ms(), config))
 
     def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""

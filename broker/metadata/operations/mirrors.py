@@ -124,7 +124,7 @@ class ChangeMirror(OperationBase, frozen=True, omit_defaults=True):
         values = {field: value for field in self.__struct_fields__ if (value := getattr(self, field)) is not None}
         mirror = replace(find_mirror(image, self.name), **values)
         check_quotas(image, mirror)
-        return mirror
+        return replace(mirror, detached=mirror.detached and mirror.paused)
 
     def execute(self, draft: Draft) -> OperationResult:
         draft.add(r.MirrorChanged(self.name, self.changed(draft.image)))

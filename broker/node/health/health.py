@@ -23,6 +23,7 @@ from broker.node.health.problems import (
     foreign_problems,
     partition_problems,
     quorum_problem,
+    refusing_problems,
     repair_of,
     state_problems,
     trouble_problems,
@@ -33,6 +34,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks, TaskState
 from broker.node.parts.progress import Progress
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
+from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
 from broker.version import VERSION
 from raft.core.core import Role
@@ -232,6 +234,7 @@ class Health:
             found.append(
                 Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run kraft-ctl task cancel {task.task_id}", task.node_id)
             )
+        found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
         return found + self._partition_problems() + self._lagging() + self._reported()
 
     def _partition_problems(self) -> list[Problem]:

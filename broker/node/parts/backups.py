@@ -8,7 +8,8 @@ from functools import partial
 
 import msgspec
 
-from broker.backup.archive import BackupError
+from broker.backup.archive import BackupError, NodeSettings
+from broker.backup.node_settings import note_settings
 from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Source
 from broker.coordinator.transactions.service import TransactionService
@@ -48,7 +49,9 @@ class Backups:
         self._interval_ms = base.config.remote.backup_interval_ms
         self._source = Source(partitions, transactions, remote.saving_store, remote.pins, base.clock, base.random_id)
         store = remote.backup_store
-        self._context = RoundContext(store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id)
+        self._context = RoundContext(
+            store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id, self._node_settings
+        )
         self._rounds: Rounds | None = None
         self._saving = OneAtATime(base.tasks.spawn)
         self._term = self._next_ms = self._since_ms = self._failures = 0
@@ -115,6 +118,9 @@ class Backups:
         if not self._controls():
             raise BackupError("this node is no longer the controller")
         return self._base.image()
+
+    def _node_settings(self, image: MetadataImage) -> NodeSettings:
+        return note_settings(self._base.config, image.broker_configs)
 
     async def _call(self, broker: int, payload: bytes, timeout_ms: int) -> bytes:
         if broker == self._base.node_id:

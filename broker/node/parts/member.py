@@ -287,6 +287,7 @@ class Member:
         """Apply a new metadata image."""
         if old.broker_configs is not new.broker_configs and self._base.settings.update(new.broker_configs):
             self.replicas.configure_all(new)  # settings of brokers are the defaults of topics
+            self._base.machine.policy = _policy(self._base, self.driver, self._base.machine.policy.wall_time_ms)
         self.replicas.on_image(old, new)
         if old.broker_configs is not new.broker_configs or old.topics is not new.topics or old.tasks is not new.tasks:
             self._throttling.check_all(self._base.clock.now_ms())

@@ -12,6 +12,7 @@ from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
+from broker.settings.pause import Pause
 from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, marker, subscription
 
@@ -235,6 +236,12 @@ class TestRetention:
         assert groups.fetch().offset == 3
         groups.advance(1_200_000)
         assert groups.fetch().offset == -1 and groups.state() == "none"
+
+    def test_a_pause_does_not_count(self) -> None:
+        groups = Groups(GroupConfig(retention_ms=DAY_MS, retention_check_ms=600_000, pause=Pause(0, 1 << 60)))
+        groups.commit_offset(3)
+        groups.advance(2 * DAY_MS)
+        assert groups.fetch().offset == 3
 
     def test_offsets_of_subscribed_topics_do_not_expire(self, groups: Groups) -> None:
         leader = groups.stable_group(1, session_ms=1_800_000, metadata=subscription("t"))[0]
