@@ -1,7 +1,7 @@
-"""Builds the wheel: the broker's packages go below `chronik/_program`, the hot modules are compiled with mypyc. The rest is in pyproject.toml.
+"""Builds the wheel: the broker's packages go below `chronik/_program`, and on request mypyc compiles the hot modules. The rest is in pyproject.toml.
 
-CHRONIK_COMPILED=0 leaves out the compilation, 1 makes it an error when it is not possible. Editable installations are never compiled, because a
-compiled module would go on running old code beside its edited source.
+CHRONIK_COMPILED=1 compiles or fails, `auto` compiles where that is possible, and 0 is the default. Editable installations are never compiled, because
+a compiled module would go on running old code beside its edited source.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ from setuptools.command.build_ext import build_ext
 from setuptools.errors import BaseError, CCompilerError
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
-from chronik._packages import PACKAGES, PLACE
+from chronik._packages import PACKAGES, PLACE, VARIABLE
 
+WANTED = os.environ.get(VARIABLE) or "0"
+MYPYC = "mypy>=2.4,<2.5"
+"""Downloaded only for a build that compiles. This file depends on the C code that it writes, so raise the bound only after a build."""
 BELOW = f"chronik.{PLACE}"
 GROUP = f"{BELOW}.chronik"
 """mypyc's name for the one shared library of all compiled modules. A dotted name makes it importable without a change of `sys.path`."""
@@ -133,7 +136,7 @@ COMPILED = (
 """The modules that every produce and fetch request runs through, and what they pass to each other (docs/adr/0045 says how they were chosen)."""
 
 FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
-"""Direct calls between the C files; no search for warnings in generated code."""
+"""For GCC and Clang: direct calls between the C files; no search for warnings in generated code."""
 RUNS_ONCE = re.compile(rb"^(?=char CPyDef_\w+__top_level__\(|int CPyExec_)", re.MULTILINE)
 """The C functions that import a module."""
 
@@ -158,6 +161,11 @@ class BuildExtensions(build_ext):
     def build_extensions(self) -> None:
         library, *stubs = self.extensions
         library.include_dirs.append(str(HEADERS))
+        if self.compiler.compiler_type == "msvc":  # it knows none of the options below
+            super().build_extensions()
+            return
+        for extension in self.extensions:
+            extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]
         self._precompile(library, HEADERS / "__native_chronik.h.gch", HEADERS / "__native_internal_chronik.h")
         self._precompile(library, BUILD / "stubs" / "Python.h.gch", Path(sysconfig.get_path("include"), "Python.h"))
         for stub in stubs:
@@ -188,7 +196,7 @@ class BuildExtensions(build_ext):
 
 def stay_interpreted(reason: str) -> None:
     """Warn that the modules are not compiled, or exit if the user has demanded it."""
-    if os.environ.get("CHRONIK_COMPILED") == "1":
+    if WANTED == "1":
         sys.exit(f"chronik cannot be compiled: {reason}")
     print(f"chronik is not compiled and will need about twice the CPU for small requests: {reason}", file=sys.stderr)
 
@@ -224,7 +232,6 @@ def translate() -> list[Extension]:
     for extension in found:
         if extension.name.partition(".")[0] in PACKAGES:
             extension.name = f"{BELOW}.{extension.name}"  # beside its source; the code inside keeps the name that the broker imports
-        extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]
     return found
 
 
@@ -233,7 +240,7 @@ def extensions() -> list[Extension]:
     if not {"build", "bdist_wheel"}.intersection(sys.argv):
         return []
     shutil.rmtree(BUILD, ignore_errors=True)  # setuptools would put modules into the wheel that have been removed since the last build
-    if os.environ.get("CHRONIK_COMPILED") == "0":
+    if WANTED == "0":
         return []
     lacking = missing()
     if not lacking:
@@ -253,6 +260,7 @@ if __name__ == "__main__":
         ],
         package_dir={BELOW: ""},
         package_data={"chronik": ["py.typed"], f"{BELOW}.gateway.console": ["static/*"]},
+        setup_requires=[] if WANTED == "0" else [MYPYC],
         ext_modules=extensions(),
         cmdclass={"build_ext": BuildExtensions},
         options={"build": {"build_base": str(BUILD)}},

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+from functools import cache
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 
 import chronik
+from chronik import _packages
 from wal import entry
 
 VERSION = chronik.__version__
@@ -37,6 +40,20 @@ def running() -> str:
     """ "compiled" or "interpreted": how the hot modules of this process run (docs/adr/0045). Checked at one of them; all are the same."""
     spec = entry.__spec__
     return "compiled" if spec is not None and isinstance(spec.loader, ExtensionFileLoader) else "interpreted"
+
+
+def is_interpreted_by_choice() -> bool:
+    return os.environ.get(_packages.VARIABLE) == "0"
+
+
+@cache
+def how_to_run_compiled() -> str | None:
+    """Return the steps after which this node runs compiled, or None if it does already."""
+    if running() == "compiled":
+        return None
+    restart = f"start it without {_packages.VARIABLE}=0" if is_interpreted_by_choice() else "start it again"
+    steps = ("stop the node", _packages.how_to_compile(_packages.HERE), restart)
+    return "; ".join(filter(None, steps))
 
 
 def describe() -> str:

@@ -9,6 +9,7 @@ A program that imports only the library `chronik._kafka` needs none of this. It 
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from collections.abc import Iterator
 from importlib import import_module
@@ -18,6 +19,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import chronik
+from chronik import _origin
 
 VARIABLE = "CHRONIK_COMPILED"
 PACKAGES = ("wal", "raft", "broker", "admin_api", "supervisor", "gateway", "cli")
@@ -51,15 +53,27 @@ def choose(wanted: str, home: Path) -> Path:
     """Return the folder with the broker's packages for the package `chronik` in `home`. Raises CompiledError."""
     if wanted not in ("0", "1", "auto"):
         raise CompiledError(f"{VARIABLE} is {wanted!r}, but must be 0 (interpreted), 1 (compiled) or auto (compiled where possible)")
-    place, advice = home / PLACE, "install chronik again on a machine with a C compiler"
+    place = home / PLACE
     if not place.is_dir():
-        place, advice = home.parent, "run `make compiled` to compile the current sources"
+        place = home.parent
         copy = place / BUILT.relative_to(CHECKOUT)
         if wanted != "0" and (copy / LIBRARY).is_file() and is_copy(copy, place):
             place = copy
     if wanted == "1" and not (place / LIBRARY).is_file():
-        raise CompiledError(f"{VARIABLE} is 1, but the hot modules are not compiled: {advice}")
+        raise CompiledError(f"{VARIABLE} is 1, but the hot modules are not compiled: {how_to_compile(home)}")
     return place
+
+
+def how_to_compile(home: Path) -> str:
+    """Return the instruction that gives compiled modules to the package `chronik` in `home`, or "" if it is installed with them."""
+    if not (home / PLACE).is_dir():
+        return f"run `make compiled` in {home.parent}"
+    if (home / PLACE / LIBRARY).is_file():
+        return ""
+    sources = _origin.sources(home.parent)
+    command = shlex.join([*_origin.rebuild_command(home.parent), sources or "."])
+    where = "" if sources else f" in a directory with the sources of Chronik {chronik.__version__}"
+    return f"with a C compiler installed, run `{VARIABLE}=1 {command}`{where}"
 
 
 def _agreed(wanted: str) -> str:

@@ -20,7 +20,7 @@ from broker.io import allocator, audit, interpreter
 from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
-from broker.version import running
+from broker.version import how_to_run_compiled, is_interpreted_by_choice, running
 from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
 from cli.exits import Exit, StartError, check_port, explain
@@ -44,11 +44,11 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
     log = logs.logger(logs.SERVER)
     for warning in warnings:
         log.warning("%s", warning)
-    log.info("Hot modules run %s", running())
     try:
         interpreter.pause_collector()
         interpreter.switch_threads_after()
         follows = _follow_parent()
+        _log_hot_modules(is_server=not follows and run_node is None)
         file_modes.restrict_new_files()
         check_not_kafkas(config.data_dir)
         on_ready = _remember_setup(config)
@@ -79,6 +79,15 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
         return known.code
     finally:
         audit.stop()
+
+
+def _log_hot_modules(is_server: bool) -> None:
+    """Warn a server that is slower than it could be. Nodes of `dev` and of tests need no speed, and a worker's supervisor has warned."""
+    log = logs.logger(logs.SERVER)
+    if is_server and running() == "interpreted" and not is_interpreted_by_choice():
+        log.warning("Hot modules run interpreted, so small requests need about twice the CPU time. To compile them: %s", how_to_run_compiled())
+    else:
+        log.info("Hot modules run %s", running())
 
 
 def _remember_setup(config: NodeConfig) -> Callable[[], None]:

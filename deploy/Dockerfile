@@ -12,9 +12,10 @@ COPY supervisor supervisor
 COPY gateway gateway
 COPY cli cli
 # The C compiler is for the performance-critical modules. It does not get into the final image.
-ARG CHRONIK_COMPILED=auto
+# CHRONIK_COMPILED=auto accepts an image that could not be compiled, and 0 compiles nothing.
+ARG CHRONIK_COMPILED=1
 RUN [ "$CHRONIK_COMPILED" = 0 ] || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) \
- || echo "no C compiler: the broker will run interpreted, and slower"; \
+ || echo "the C compiler could not be installed"; \
     python -m venv /opt/chronik \
  && /opt/chronik/bin/pip install --no-cache-dir -c constraints.txt '.[profile]' \
  && /opt/chronik/bin/python -m compileall -q /opt/chronik/lib

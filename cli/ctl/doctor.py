@@ -176,5 +176,5 @@ def _speed(info: Mapping[str, Any]) -> Finding:
         "program",
         WARNING,
         f"version {info['version']} is not compiled, and needs about twice the CPU",
-        "install a C compiler, then run pip install again; in a checkout, run make compiled",
+        info.get("how_to_run_compiled") or "install it again with a C compiler and CHRONIK_COMPILED=1 (docs/operations/install.md)",
     )

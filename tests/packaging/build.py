@@ -29,6 +29,12 @@ def clean_environment(**more: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CHRONIK_", "VIRTUAL_ENV"))} | more
 
 
+def build_sources(folder: Path) -> Path:
+    """Build the source distribution in the empty `folder`, and return its path."""
+    subprocess.run([sys.executable, "-c", _SOURCE, folder], cwd=CHECKOUT, env=clean_environment(), stdout=subprocess.DEVNULL, check=True)
+    return next(folder.glob("*.tar.gz"))
+
+
 def build() -> Path:
     """Build a wheel of the current sources with compiled modules, and return its path. Prints the output and raises CalledProcessError on failure.
 
@@ -42,8 +48,7 @@ def build() -> Path:
 def _build() -> Path:
     with tempfile.TemporaryDirectory(prefix=".compiled-", dir=CHECKOUT) as directory:
         new = Path(directory)
-        subprocess.run([sys.executable, "-c", _SOURCE, directory], cwd=CHECKOUT, stdout=subprocess.DEVNULL, check=True)
-        source = next(new.glob("*.tar.gz"))
+        source = build_sources(new)
         former = HOME / source.name
         if (BUILT / LIBRARY).is_file() and former.is_file() and _files(former) == _files(source):
             return next(HOME.glob("*.whl"))

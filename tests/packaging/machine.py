@@ -67,7 +67,7 @@ class Machine:
             match self._words(line):
                 case ["python3", "-m", "venv", home]:
                     Path(home).symlink_to(environment)
-                case [pip, "install", "-c", "constraints.txt", ".[profile]"]:
+                case ["CHRONIK_COMPILED=1", pip, "install", "-c", "constraints.txt", ".[profile]"]:
                     assert Path(pip).resolve().parent == environment / "bin"
                 case _:
                     self.run(line)

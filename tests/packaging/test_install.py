@@ -137,7 +137,7 @@ def test_without_a_compiler_the_wheel_is_pure_python(wheel: Path, tmp_path: Path
         file.parent.mkdir(parents=True)
         file.touch()
     options = ["--verbose", "--no-deps", "--no-build-isolation", "--wheel-dir", str(tmp_path)]
-    done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC="no-such-compiler")
+    done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC="no-such-compiler", CHRONIK_COMPILED="auto")
     assert "chronik is not compiled" in done.stdout + done.stderr
     with zipfile.ZipFile(tmp_path / f"chronik-{chronik.__version__}-py3-none-any.whl") as built:
         assert "chronik/removed.py" not in built.namelist()
@@ -151,7 +151,7 @@ def test_a_compiler_that_fails_midway_leaves_no_compiled_module(wheel, tmp_path)
     compiler.chmod(0o755)
     (source,) = wheel.parent.glob("*.tar.gz")
     options = ["--verbose", "--no-deps", "--no-build-isolation", "--wheel-dir", str(tmp_path)]
-    done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC=str(compiler))
+    done = run(sys.executable, "-m", "pip", "wheel", *options, source, where=tmp_path, CC=str(compiler), CHRONIK_COMPILED="auto")
     assert "the C compiler failed" in done.stdout + done.stderr
     (built,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(built) as archive:

@@ -23,7 +23,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.http_access import HttpAccess
 from broker.node.parts.progress import Progress
 from broker.settings.live import required_mechanisms, security_protocol
-from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, revision, running
+from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, how_to_run_compiled, revision, running
 from chronik._base.address import join_address
 from raft.core.core import Role
 from raft.core.replica_id import node_of
@@ -201,6 +201,7 @@ class NodeView:
             "version": VERSION,
             "revision": revision() or None,
             "hot_modules": running(),
+            "how_to_run_compiled": how_to_run_compiled(),
             "kafka_protocol": KAFKA_PROTOCOL,
             "raft_protocol": RAFT_PROTOCOL,
             "cluster_id": base.image().cluster_id or None,

@@ -64,7 +64,7 @@ def test_a_copy_for_another_python_is_not_used(checkout: Path) -> None:
 def test_an_installation_ignores_neighbouring_packages(checkout: Path) -> None:
     installed = put(checkout / "chronik" / PLACE)
     assert (chosen(checkout), chosen(checkout, "0")) == (installed, installed)
-    with pytest.raises(CompiledError, match="install chronik again on a machine with a C compiler"):
+    with pytest.raises(CompiledError, match="with a C compiler installed, run `CHRONIK_COMPILED=1 "):
         chosen(checkout, "1")
 
 
