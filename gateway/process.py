@@ -19,7 +19,6 @@ from broker.io.helper import become_helper
 from broker.io.interpreter import switch_threads_after
 from broker.node.health.error_watch import ErrorWatch
 from gateway.http import HttpServer
-from gateway.loop import Loop
 from gateway.node import Node
 
 if TYPE_CHECKING:
@@ -135,6 +134,6 @@ def run() -> int:
         await asyncio.get_running_loop().create_future()
         del server
 
-    with asyncio.Runner(loop_factory=Loop) as runner:
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(serve())
     return 0

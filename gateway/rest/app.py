@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import time
 
 from starlette.applications import Starlette
@@ -18,6 +16,7 @@ from gateway.rest.bodies import PLAIN, V2, answer
 from gateway.rest.browsers import refuse_pages
 from gateway.rest.errors import EXPECTED, RestError, translate
 from gateway.rest.instances import Instances
+from gateway.rest.threads import Threads
 from gateway.rest.writing import Writers
 
 LOGIN_S = 1.0
@@ -25,11 +24,14 @@ LOGIN_S = 1.0
 
 
 def create_app(node: Node) -> ASGIApp:
-    logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # it logs each retry as an error; lasting errors reach the caller
     routes = [*produce_v2.routes, *produce_v3.routes, *consumers.routes, *metadata.routes]
     app = Starlette(routes=routes, exception_handlers=dict.fromkeys((*EXPECTED, Exception), _answer_error))
-    app.state.node, app.state.writers, app.state.instances = node, Writers(node), Instances()
-    callers = _Callers(node)
+    threads = Threads()
+    app.state.node = node
+    app.state.threads = threads
+    app.state.writers = Writers(node)
+    app.state.instances = Instances(threads)
+    callers = _Callers(node, threads)
 
     async def identified(scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope)
@@ -45,8 +47,9 @@ def create_app(node: Node) -> ASGIApp:
 
 
 class _Callers:
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, threads: Threads) -> None:
         self._node = node
+        self._threads = threads
         self._recent: dict[object, Caller] = {}
         self._forget_at_s = 0.0
 
@@ -58,7 +61,7 @@ class _Callers:
         key = request.client, request.scope.get("certificate"), *(one for one in headers.raw if one[0] != b"content-length")
         recent = self._recent
         if key not in recent:
-            caller = await asyncio.to_thread(self._node.identify, request.scope)
+            caller = await self._threads.run(self._node.identify, request.scope)
             recent[key] = Caller(ANONYMOUS, caller.host) if caller.user == ANONYMOUS else caller
         return recent[key]
 

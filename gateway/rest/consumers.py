@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from secrets import token_hex
 from typing import Annotated, Any
 from urllib.parse import quote
 
 import msgspec
-from aiokafka import ConsumerRecord, TopicPartition
 from msgspec import Meta, Struct
-from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from gateway.loop import TunnelHost
+from chronik._kafka.client.assignment import Polled
+from chronik._kafka.client.groups import Committed
+from chronik._kafka.client.offsets import EARLIEST, LATEST, Place
 from gateway.registry.errors import DataError
 from gateway.rest.bodies import BODY_BYTES_MAX, MEDIA_TYPE, Int32, answer, parse, read
 from gateway.rest.errors import Code, RestError
@@ -34,8 +35,8 @@ class _Partition(Struct):
     partition: Int32
 
     @property
-    def place(self) -> TopicPartition:
-        return TopicPartition(self.topic, self.partition)
+    def place(self) -> Place:
+        return self.topic, self.partition
 
 
 class _Offset(_Partition):
@@ -70,9 +71,9 @@ async def create(request: Request) -> Response:
     name = _name(request, settings.id or settings.name or f"rest-consumer-{token_hex(16)}")
     if "/" in name.instance:
         raise RestError(Code.CONSUMER_SETTINGS, "The name of a consumer instance must not contain a slash")
-    url = await run_in_threadpool(node.ask, "rest_proxy_url") or str(request.base_url)
+    url = await request.app.state.threads.run(node.ask, "rest_proxy_url") or str(request.base_url)
     path = _INSTANCE.format(group=quote(name.group), instance=quote(name.instance))
-    instance = await request.app.state.instances.create(name, TunnelHost(node, request.user), settings)
+    instance = await request.app.state.instances.create(name, partial(node.client, request.user), settings)
     instance.programs.note(request.headers)
     return answer({"instance_id": name.instance, "base_uri": url.rstrip("/") + path})
 
@@ -82,73 +83,66 @@ async def delete(request: Request) -> Response:
     return answer(None)
 
 
-async def _subscribe(instance: Instance, body: bytes) -> None:
+def _subscribe(instance: Instance, body: bytes) -> None:
     wanted = parse(body, _Subscription)
     if bool(wanted.topics) == bool(wanted.topic_pattern):
         raise RestError(Code.ILLEGAL_STATE, "Send either topics or topic_pattern")
     try:
-        instance.subscribe(wanted.topics or (), wanted.topic_pattern or None)
-    except (ValueError, re.error) as error:
-        raise RestError(Code.INVALID, str(error)) from None
+        pattern = re.compile(wanted.topic_pattern) if wanted.topic_pattern else None
+    except (re.error, OverflowError, RecursionError) as error:
+        raise RestError(Code.INVALID, f"topic_pattern is not a regular expression: {error}") from None
+    instance.subscribe(wanted.topics or (), pattern)
 
 
-async def _subscription(instance: Instance, body: bytes) -> Any:
-    return {"topics": sorted(instance.consumer.subscription()) if instance.subscribed else []}
+def _subscription(instance: Instance, body: bytes) -> Any:
+    return {"topics": instance.consumer.subscription()}
 
 
-async def _unsubscribe(instance: Instance, body: bytes) -> None:
-    instance.unsubscribe()
+def _unsubscribe(instance: Instance, body: bytes) -> None:
+    instance.consumer.unsubscribe()
 
 
-def _places(body: bytes) -> list[TopicPartition]:
+def _places(body: bytes) -> list[Place]:
     return [one.place for one in parse(body, _Partitions).partitions]
 
 
-async def _assign(instance: Instance, body: bytes) -> None:
+def _shown(place: Place) -> dict[str, Any]:
+    return {"topic": place[0], "partition": place[1]}
+
+
+def _assign(instance: Instance, body: bytes) -> None:
     if places := _places(body):
-        instance.consumer.assign(places)
+        instance.assign(places)
     else:
-        instance.unsubscribe()
+        instance.consumer.unsubscribe()
 
 
-async def _assignment(instance: Instance, body: bytes) -> Any:
-    return {"partitions": [one._asdict() for one in sorted(instance.consumer.assignment())]}
+def _assignment(instance: Instance, body: bytes) -> Any:
+    return {"partitions": list(map(_shown, instance.consumer.assignment()))}
 
 
-async def _commit(instance: Instance, body: bytes) -> Any:
+def _commit(instance: Instance, body: bytes) -> Any:
     """A client names the last record that it has processed; the group stores the next offset."""
     given = parse(body, _Offsets).offsets
-    await instance.consumer.commit(None if given is None else {one.place: (one.offset + 1, one.metadata or "") for one in given})
+    instance.consumer.commit(None if given is None else {one.place: Committed(one.offset + 1, one.metadata or "") for one in given})
     return []
 
 
-async def _committed(instance: Instance, body: bytes) -> Any:
-    found = await instance.consumer.committed_with_metadata(_places(body))
-    return {"offsets": [{**place._asdict(), "offset": one.offset, "metadata": one.metadata} for place, one in found.items() if one.offset >= 0]}
+def _committed(instance: Instance, body: bytes) -> Any:
+    found = instance.consumer.committed(_places(body))
+    return {"offsets": [_shown(place) | one._asdict() for place, one in found.items()]}
 
 
-def _assigned(instance: Instance, places: list[TopicPartition]) -> list[TopicPartition]:
-    assignment = instance.consumer.assignment()
-    if not assignment or not assignment.issuperset(places):
-        raise RestError(Code.ILLEGAL_STATE, "The partitions are not assigned to this consumer; after a subscription, ask for records first")
-    return places
-
-
-async def _seek(instance: Instance, body: bytes) -> None:
+def _seek(instance: Instance, body: bytes) -> None:
     given = parse(body, _Offsets).offsets or []
     if any(one.offset < 0 for one in given):
         raise RestError(Code.INVALID, "An offset must not be negative; use positions/beginning or positions/end")
-    _assigned(instance, [one.place for one in given])
-    for one in given:
-        instance.consumer.seek(one.place, one.offset)
+    instance.consumer.seek({one.place: one.offset for one in given})
 
 
-async def _seek_to_beginning(instance: Instance, body: bytes) -> None:
-    await instance.consumer.seek_to_beginning(*_assigned(instance, _places(body)))
-
-
-async def _seek_to_end(instance: Instance, body: bytes) -> None:
-    await instance.consumer.seek_to_end(*_assigned(instance, _places(body)))
+def _seek_to(end: int, instance: Instance, body: bytes) -> None:
+    """An empty list means all assigned partitions."""
+    instance.consumer.seek_to(dict.fromkeys(_places(body) or instance.consumer.assignment(), end))
 
 
 async def records(request: Request) -> Response:
@@ -161,51 +155,39 @@ async def records(request: Request) -> Response:
         media_type, accepted = f"application/vnd.kafka.{instance.format}.v2+json", set(MEDIA_TYPE.findall(request.headers.get("accept", "")))
         if accepted and not accepted & {"", instance.format}:
             raise RestError(Code.OTHER_FORMAT, f"The consumer has the format {instance.format}; send Accept: {media_type}")
-        found = await instance.poll(min(instance.timeout_ms if poll.timeout < 0 else poll.timeout, POLL_MS_MAX))
-        count = _fitting(found, poll.max_bytes if 0 < poll.max_bytes < BODY_BYTES_MAX else BODY_BYTES_MAX)
-        instance.put_back(found[count:])  # before the next await, during which the consumer may commit
-        sent = 0
-        try:
-            with instance.consumer.uncommitted(found[:count]):
-                rows = await run_in_threadpool(_rows, Converter(request.app.state.node, request.user), instance.format, found[:count])
-                response = answer(rows, media_type)
-                sent = 0 if await request.is_disconnected() else len(rows)
-            return response
-        finally:
-            instance.put_back(found[sent:count])
+        timeout_ms = min(instance.timeout_ms if poll.timeout < 0 else poll.timeout, POLL_MS_MAX)
+        bytes_max = poll.max_bytes if 0 < poll.max_bytes < BODY_BYTES_MAX else BODY_BYTES_MAX
+        instance.awaits_first_poll = False
+        found = await instance.call(instance.consumer.peek, timeout_ms / 1000, instance.records_max, bytes_max)
+        rows = await instance.call(_rows, Converter(request.app.state.node, request.user), instance.format, found)
+        response = answer(rows, media_type)
+        if rows and not await request.is_disconnected():
+            await instance.call(instance.consumer.advance, found[: len(rows)])
+        return response
 
 
-def _fitting(found: Sequence[ConsumerRecord], left_bytes: int) -> int:
-    """The number of records for one response. The first always fits."""
-    for place, one in enumerate(found):
-        left_bytes -= len(one.key or b"") + len(one.value or b"")
-        if place and left_bytes < 0:
-            return place
-    return len(found)
-
-
-def _rows(converter: Converter, form: str, found: Sequence[ConsumerRecord]) -> list[dict[str, Any]]:
+def _rows(converter: Converter, form: str, found: Sequence[Polled]) -> list[dict[str, Any]]:
     """Stops before a record that cannot be decoded. Raises DataError if that is the first."""
     rows: list[dict[str, Any]] = []
-    for one in found:
+    for (topic, partition), one in found:
         try:
             key, value = converter.decode(one.key, form, one.headers, "key"), converter.decode(one.value, form, one.headers)
         except DataError as error:
             if rows:
                 break
             advice = f"Read it with the format binary, or skip it: post offset {one.offset + 1} to positions."
-            raise DataError(f"Offset {one.offset} of {one.topic}-{one.partition}: {error}. {advice}") from None
-        rows.append({"topic": one.topic, "key": key, "value": value, "partition": one.partition, "offset": one.offset})
+            raise DataError(f"Offset {one.offset} of {topic}-{partition}: {error}. {advice}") from None
+        rows.append({"topic": topic, "key": key, "value": value, "partition": partition, "offset": one.offset})
     return rows
 
 
-def _route(method: str, path: str, work: Callable[[Instance, bytes], Awaitable[Any]]) -> Route:
+def _route(method: str, path: str, work: Callable[[Instance, bytes], Any]) -> Route:
     async def respond(request: Request) -> Response:
         body = await read(request)
         async with request.app.state.instances.using(_name(request)) as instance:
             if method != "GET":
                 instance.programs.note(request.headers)
-            return answer(await work(instance, body))
+            return answer(await instance.call(work, instance, body))
 
     return Route(f"{_INSTANCE}/{path}", respond, methods=[method])
 
@@ -224,6 +206,6 @@ routes = [
     _route("POST", "offsets", _commit),
     _route("GET", "offsets", _committed),
     _route("POST", "positions", _seek),
-    _route("POST", "positions/beginning", _seek_to_beginning),
-    _route("POST", "positions/end", _seek_to_end),
+    _route("POST", "positions/beginning", partial(_seek_to, EARLIEST)),
+    _route("POST", "positions/end", partial(_seek_to, LATEST)),
 ]

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from aiokafka import errors as kafka
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 
-from chronik._kafka.client.errors import DENIED, RETRIABLE, RefusedError, UnreachableError
+from chronik._kafka.client.errors import DENIED, RETRIABLE, ConsumerStateError, RefusedError, UnreachableError
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.reader import RecordError
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
 
@@ -55,8 +55,9 @@ EXPECTED = (
     UnreachableError,
     RegistryError,
     DataError,
-    kafka.KafkaError,
-    TimeoutError,
+    ConsumerStateError,
+    RecordError,
+    OSError,
     HTTPException,
     ClientDisconnect,
 )
@@ -76,16 +77,16 @@ def translate(error: Exception) -> RestError:
             return RestError({"unauthorized": Code.UNAUTHORIZED, "forbidden": Code.DENIED}.get(error.code, 503), f"{error}; {error.hint}")
         case RefusedError():
             return RestError(_BY_KAFKA_CODE.get(error.code, Code.KAFKA_REFUSED), str(error))
-        case UnreachableError() | TimeoutError():
+        case UnreachableError() | OSError():
             return RestError(Code.RETRIABLE, str(error) or "The cluster did not answer in time; try again")
         case RegistryError():
             return RestError({403: Code.DENIED, 500: Code.RETRIABLE}.get(error.status, Code.BAD_SCHEMA), str(error))
         case DataError():
             return RestError(Code.CONVERSION, str(error))
-        case kafka.IllegalStateError() | kafka.CommitFailedError() | kafka.NoOffsetForPartitionError() | kafka.OffsetOutOfRangeError():
+        case ConsumerStateError():
             return RestError(Code.ILLEGAL_STATE, str(error))
-        case kafka.KafkaError():
-            return RestError(_BY_KAFKA_CODE.get(getattr(error, "errno", 0), Code.RETRIABLE if error.retriable else Code.KAFKA), str(error))
+        case RecordError():
+            return RestError(Code.KAFKA, str(error))
         case HTTPException():
             return RestError(error.status_code, f"HTTP {error.status_code} {error.detail}")
     return RestError(500, "The REST proxy has failed; see the log of this node")

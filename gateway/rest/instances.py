@@ -4,30 +4,39 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from typing import Annotated, Any, Literal, NamedTuple
+import re
+import threading
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager, suppress
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
-from aiokafka import ConsumerRebalanceListener, ConsumerRecord
-from aiokafka.coordinator.assignors.range import RangePartitionAssignor
-from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
-from aiokafka.errors import KafkaError
 from msgspec import Meta, Struct
 
-from gateway.loop import TunnelHost
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.consumer import READ_COMMITTED
+from chronik._kafka.client.consumer_settings import ConsumerSettings
+from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.group_consumer import GroupConsumer
+from chronik._kafka.client.offsets import EARLIEST, LATEST, Place
 from gateway.rest.bodies import Int32
 from gateway.rest.browsers import Programs
-from gateway.rest.errors import Code, RestError, translate
-from gateway.rest.tunneled import TunneledConsumer, first_offsets
+from gateway.rest.errors import EXPECTED, Code, RestError, translate
+from gateway.rest.threads import Threads
 
 log = logging.getLogger("chronik_server")
 
 INSTANCES_MAX = 200
 IDLE_S = 300.0
-JOIN_S, REQUEST_S = 15.0, 90.0
+AUTO_COMMIT_S = 5.0
+TICK_S = 1.0
+PREPARE_S = 4.0
+"""A subscription waits this long for its partitions, which is more than the default delay of a new group's first rebalance."""
+ASSIGN_S = 1.0
+FOLLOW_S = 0.1
 FETCH_BYTES, POLL_RECORDS_MAX = 2 << 20, 5_000
-_RESETS = {"smallest": "earliest", "largest": "latest"}
+_RESETS = {"earliest": EARLIEST, "smallest": EARLIEST, "latest": LATEST, "largest": LATEST, "none": None}
+
+Result = TypeVar("Result")
 
 
 class Settings(Struct, rename=lambda name: name.replace("_", "."), forbid_unknown_fields=True):
@@ -50,79 +59,88 @@ class Name(NamedTuple):
     instance: str
 
 
-class Instance(ConsumerRebalanceListener):  # type: ignore[misc]
-    def __init__(self, host: TunnelHost, group: str, settings: Settings) -> None:
+class Instance:
+    """`consumer` and the methods that use it block, and must run through `call`. A request holds `lock` from its first call to its last."""
+
+    def __init__(self, connect: Callable[[], Client], threads: Threads, group: str, settings: Settings) -> None:
         self.format = (settings.format or "binary").lower()
         if self.format not in ("binary", "json", "avro", "jsonschema", "protobuf"):
             raise RestError(Code.CONSUMER_SETTINGS, "The format must be binary, json, avro, jsonschema or protobuf")
         self.timeout_ms = settings.consumer_request_timeout_ms or 1_000
-        self._records_max = min(settings.max_poll_records or POLL_RECORDS_MAX, POLL_RECORDS_MAX)
+        self.records_max = min(settings.max_poll_records or POLL_RECORDS_MAX, POLL_RECORDS_MAX)
         self.lock = asyncio.Lock()
         self.expiry: asyncio.TimerHandle | None = None
         self.programs = Programs()
-        self.subscribed = False
-        self._joining_until_s = 0.0
-        reset = settings.auto_offset_reset or "latest"
-        self.consumer = TunneledConsumer(
-            host,
-            group_id=group,
-            auto_offset_reset=_RESETS.get(reset, reset),
-            enable_auto_commit=False not in (settings.auto_commit_enable, settings.enable_auto_commit),
-            isolation_level=settings.isolation_level,
-            fetch_min_bytes=min(max(settings.fetch_min_bytes or 1, 1), FETCH_BYTES),
-            fetch_max_bytes=FETCH_BYTES,
-            session_timeout_ms=30_000,
-            partition_assignment_strategy=(RangePartitionAssignor, RoundRobinPartitionAssignor),
-        )
+        self.consumer = GroupConsumer(connect, _consumer_settings(group, settings))
+        self.awaits_first_poll = False
+        """From a subscription to its first poll, the instance follows its group by itself. So `latest` means the time of the subscription."""
+        self._threads = threads
+        self._consumer_lock = threading.Lock()  # a call continues if its request is cancelled
+        self._ticking = asyncio.ensure_future(self._keep_ticking())
 
-    def subscribe(self, topics: Sequence[str], pattern: str | None) -> None:
-        self.consumer.subscribe(topics, pattern and rf"(?:{pattern})\Z", self)
-        self.subscribed, self._joining_until_s = True, time.monotonic() + JOIN_S
+    async def call(self, work: Callable[..., Result], *arguments: Any) -> Result:
+        def alone() -> Result:
+            with self._consumer_lock:
+                return work(*arguments)
 
-    def unsubscribe(self) -> None:
-        self.consumer.unsubscribe()
-        self.subscribed, self._joining_until_s = False, 0.0
+        return await self._threads.run(alone)
 
-    def on_partitions_revoked(self, revoked: Any) -> None:
-        """The consumer commits by itself."""
+    def subscribe(self, topics: Collection[str], pattern: re.Pattern[str] | None) -> None:
+        """The first member of a group waits for its partitions, so that its first poll is not empty. Others could wait for minutes."""
+        if not self.consumer.subscribe(topics, pattern):
+            return
+        self.awaits_first_poll = True
+        is_first = False
+        with suppress(RefusedError, UnreachableError):  # the first poll reports it
+            is_first = not self.consumer.group_has_members()
+        self.consumer.prepare(PREPARE_S if is_first else FOLLOW_S)
 
-    def on_partitions_assigned(self, assigned: Any) -> None:
-        self._joining_until_s = 0.0
+    def assign(self, places: Collection[Place]) -> None:
+        self.consumer.assign(places)
+        self.consumer.prepare(ASSIGN_S)
 
-    async def poll(self, timeout_ms: int) -> list[ConsumerRecord]:
-        """The timeout begins when the group is joined, so that the first poll is not empty."""
-        if not self.subscribed and not self.consumer.assignment():
-            raise RestError(Code.ILLEGAL_STATE, "The consumer has no subscription and no assignment; post one first")
+    async def _keep_ticking(self) -> None:
         while True:
-            joining = time.monotonic() < self._joining_until_s
-            found = await self.consumer.getmany(timeout_ms=100 if joining else timeout_ms, max_records=self._records_max)
-            if found or not joining:
-                return [record for records in found.values() for record in records]
+            await asyncio.sleep(TICK_S)
+            async with self.lock:
+                await self.call(self._tick)
 
-    def put_back(self, records: Sequence[ConsumerRecord]) -> None:
-        """Let the next poll return these records again."""
-        firsts = first_offsets(records)
-        for partition in firsts.keys() & self.consumer.assignment():
-            self.consumer.seek(partition, firsts[partition])
+    def _tick(self) -> None:
+        if self.awaits_first_poll:
+            self.consumer.prepare(FOLLOW_S)
+        else:
+            self.consumer.tick()
+
+    async def close(self) -> None:
+        self._ticking.cancel()
+        await self.call(self.consumer.close)
+
+
+def _consumer_settings(group: str, settings: Settings) -> ConsumerSettings:
+    commits_itself = False not in (settings.auto_commit_enable, settings.enable_auto_commit)
+    return ConsumerSettings(
+        group,
+        reset=_RESETS[settings.auto_offset_reset or "latest"],
+        isolation=READ_COMMITTED if settings.isolation_level == "read_committed" else 0,
+        auto_commit_s=AUTO_COMMIT_S if commits_itself else None,
+        fetch_bytes_min=min(max(settings.fetch_min_bytes or 1, 1), FETCH_BYTES),
+        fetch_bytes_max=FETCH_BYTES,
+    )
 
 
 class Instances:
-    def __init__(self) -> None:
+    def __init__(self, threads: Threads) -> None:
+        self._threads = threads
         self._all: dict[Name, Instance] = {}
         self._expiring: set[asyncio.Task[RestError | None]] = set()
 
-    async def create(self, name: Name, host: TunnelHost, settings: Settings) -> Instance:
+    async def create(self, name: Name, connect: Callable[[], Client], settings: Settings) -> Instance:
         if name in self._all:
             raise RestError(Code.NAME_TAKEN, f"Consumer instance {name.instance} exists already; use it, or delete it first")
         if len(self._all) >= INSTANCES_MAX:
             raise RestError(Code.TOO_MANY, f"This node has {INSTANCES_MAX} consumer instances; delete unused ones, or use another node")
-        self._all[name] = Instance(host, name.group, settings)
-        async with self.using(name) as instance:
-            try:
-                await instance.consumer.start()
-            except BaseException:
-                await self._all.pop(name).consumer.stop()
-                raise
+        self._all[name] = Instance(connect, self._threads, name.group, settings)
+        async with self.using(name) as instance:  # starts its expiry
             return instance
 
     @asynccontextmanager
@@ -132,7 +150,7 @@ class Instances:
         instance = self._all.get(name)
         if instance is None:
             raise RestError(Code.NO_CONSUMER, missing)
-        async with instance.lock, asyncio.timeout(REQUEST_S):
+        async with instance.lock:
             if self._all.get(name) is not instance:
                 raise RestError(Code.NO_CONSUMER, missing)
             if instance.expiry is not None:
@@ -158,8 +176,8 @@ class Instances:
 async def _stop(name: Name, instance: Instance) -> RestError | None:
     """Returns why the last commit failed."""
     try:
-        await instance.consumer.stop()
-    except (KafkaError, TimeoutError) as error:
+        await instance.close()
+    except EXPECTED as error:
         log.warning("consumer instance %r of group %r has ended without its last commit: %r", name.instance, name.group, error)
         cause = translate(error)
         return RestError(cause.code, f"The instance is deleted, but its last commit failed, so the group may get records again: {cause}")

@@ -13,6 +13,7 @@ from chronik._kafka.client import offsets, topics
 from chronik._kafka.client.client import Client
 from gateway.rest.bodies import PLAIN, V2, answer
 from gateway.rest.errors import Code, RestError
+from gateway.rest.threads import in_thread
 
 
 def _partitions(client: Client, topic: str) -> list[dict[str, Any]]:
@@ -57,9 +58,12 @@ def check_cluster(request: Request) -> None:
 
 
 def _get(path: str, find: Callable[..., Any], media_type: str = V2) -> Route:
-    def respond(request: Request) -> Response:
+    def look_up(request: Request) -> Response:
         with request.app.state.writers.borrow(request.user) as writer:
             return answer(find(writer.client, **request.path_params), media_type)
+
+    async def respond(request: Request) -> Response:
+        return await in_thread(request, look_up, request)
 
     return Route(path, respond)
 

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Raw, Struct
-from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
@@ -17,6 +16,7 @@ from gateway.registry.errors import DataError
 from gateway.rest.bodies import Int32, answer, format_of, parse, read
 from gateway.rest.errors import Code, RestError
 from gateway.rest.formats import SCHEMA_TYPES, Converter
+from gateway.rest.threads import in_thread
 from gateway.rest.writing import Outcome
 
 RECORDS_MAX = 100_000
@@ -47,7 +47,7 @@ class _RawBody(_Body):
 
 
 async def produce(request: Request) -> Response:
-    return await run_in_threadpool(_produce, request, format_of(request), await read(request))
+    return await in_thread(request, _produce, request, format_of(request), await read(request))
 
 
 def _produce(request: Request, form: str, data: bytes) -> Response:

@@ -8,7 +8,6 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
-from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
@@ -24,6 +23,7 @@ from gateway.rest.bodies import PLAIN, Int32, Splitter, answer, format_of, parse
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.formats import FORMAT_OF_TYPE, SCHEMA_TYPES, Converter
 from gateway.rest.metadata import check_cluster
+from gateway.rest.threads import in_thread
 from gateway.rest.writing import Outcome
 
 _STRATEGIES = {"TOPIC_NAME": BY_TOPIC, "RECORD_NAME": BY_RECORD, "TOPIC_RECORD_NAME": BY_TOPIC_AND_RECORD}
@@ -152,7 +152,7 @@ async def _stream(request: Request) -> AsyncIterator[bytes]:
     try:
         async for piece in request.stream():
             if bodies := list(splitter.feed(piece)):
-                yield _lines(await run_in_threadpool(_Group(request).produce, bodies))
+                yield _lines(await in_thread(request, _Group(request).produce, bodies))
         if splitter.rest.strip():
             raise RestError(Code.BAD_REQUEST, "The request does not end with a whole JSON object")
     except EXPECTED as error:
@@ -170,10 +170,10 @@ def _produce_all(request: Request, data: bytes) -> Response:
 
 async def produce(request: Request) -> Response:
     format_of(request)
-    await run_in_threadpool(check_cluster, request)
+    await in_thread(request, check_cluster, request)
     if "transfer-encoding" in request.headers:
         return _Duplex(_stream(request), media_type=PLAIN)
-    return await run_in_threadpool(_produce_all, request, await read(request))
+    return await in_thread(request, _produce_all, request, await read(request))
 
 
 routes = [Route("/v3/clusters/{cluster}/topics/{topic}/records", produce, methods=["POST"])]

@@ -9,12 +9,10 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 
 from benchmarks.ports import free_base
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik.testing import Cluster
 from cli.certificates import folder
 from tests.integration.commands import transcript
-from tests.integration.rest import produce, typed
+from tests.integration.rest import group_on, produce, typed
 from tests.processes import ProcessCluster
 from tests.unit.registry.harness import record, text
 from wal.system import tls_context
@@ -36,12 +34,6 @@ def subscribe(http, topic, form):
     uri = http.post(f"/consumers/{topic}", json={"format": form, "auto.offset.reset": "earliest", "auto.commit.enable": "false"}).json()["base_uri"]
     assert http.post(f"{uri}/subscription", json={"topics": [topic]}).status_code == 204
     return uri
-
-
-def group_on(kafka, node):
-    with Client(parse_servers(kafka.bootstrap_servers), 60) as client:
-        names = [f"group-{number}" for number in range(20)]
-        return next((one for one in names if client.any().ask(FindCoordinatorRequest(key=one), FindCoordinatorResponse, 3).node_id == node), None)
 
 
 @pytest.mark.slow

@@ -61,6 +61,12 @@ def test_no_import_circle_among_files(imports: Imports) -> None:
     assert circles(imports) == set()
 
 
+def test_the_product_imports_no_other_kafka_client() -> None:
+    """It is installed beside the clients of its users, in any version."""
+    statement = re.compile(r"^\s*(?:from|import) (?:aiokafka|kafka|confluent_kafka)\b", re.MULTILINE)
+    assert [path for package in PACKAGES for path in (ROOT / package).rglob("*.py") if statement.search(path.read_text("utf-8"))] == []
+
+
 def test_no_import_circle_among_folders(imports: Imports) -> None:
     folders: dict[str, set[str]] = {}
     for module, targets in imports.items():

@@ -145,10 +145,10 @@ class Client:
 
     # -- cluster --------------------------------------------------------------------------------------------------
 
-    def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
-        """Brokers and topics; all topics without names. Errors of single topics are in the response. Never creates a topic."""
+    def metadata(self, topics: Iterable[str] | None = None, create: bool = False) -> MetadataResponse:
+        """Brokers and topics; all topics without names. Errors of single topics are in the response. Only `create` may create topics."""
         names = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
-        request = MetadataRequest(topics=names, allow_auto_topic_creation=False)
+        request = MetadataRequest(topics=names, allow_auto_topic_creation=create and names is not None)
         found = self.retry(lambda: self.any().ask(request, MetadataResponse, TOPIC_NAMES_VERSION))
         self.brokers = {broker.node_id: self._address(broker.node_id, broker.host, broker.port) for broker in found.brokers}
         self.cluster_id = found.cluster_id

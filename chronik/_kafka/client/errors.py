@@ -38,6 +38,7 @@ RETRIABLE = frozenset(
     }
 )
 """Temporary errors that prove that the request had no effect, or whose repetition is harmless."""
+_PASSING = frozenset({ErrorCode.REQUEST_TIMED_OUT, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.BROKER_ID_NOT_REGISTERED})
 
 
 def code_name(code: int) -> str:
@@ -63,6 +64,17 @@ class UnreachableError(Exception):
 
 class UnknownResultError(UnreachableError):
     """The connection failed after a change was requested. It may or may not have been made."""
+
+
+class ConsumerStateError(Exception):
+    """The subscription, assignment or membership of a consumer does not allow the request."""
+
+
+def is_temporary(error: Exception) -> bool:
+    """Whether a request that may be repeated can succeed later, without anybody's help."""
+    if isinstance(error, RefusedError):
+        return error.code in RETRIABLE or error.code in _PASSING
+    return isinstance(error, OSError | UnreachableError)
 
 
 def check(code: int, what: str, message: str | None = None) -> None:

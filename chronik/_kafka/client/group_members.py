@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any
 
+from chronik._kafka.client.assignors import read_assignment
 from chronik._kafka.client.client import Client
 from chronik._kafka.client.connection import Connection
 from chronik._kafka.client.errors import check
@@ -47,25 +47,8 @@ def _classic(coordinator: Connection, group: str) -> Row | None:
     check(found.error_code, f"group {group}", found.error_message)
     if found.group_state == "Dead":
         return None
-    members = [_member(one, one.group_instance_id, "classic", _assigned(one.member_assignment)) for one in found.members]
+    members = [_member(one, one.group_instance_id, "classic", read_assignment(one.member_assignment)) for one in found.members]
     return {"state": found.group_state, "type": "classic", "assignor": found.protocol_data or None, "members": members}
-
-
-def _assigned(assignment: bytes) -> Iterator[Place]:
-    """Partitions of a ConsumerProtocolAssignment: version, topics with partition numbers. Ends at the first invalid byte: it comes from a client."""
-    try:
-        _, count = struct.unpack_from(">hi", assignment)
-        position = 6
-        for _ in range(count):
-            (length,) = struct.unpack_from(">h", assignment, position)
-            name = assignment[position + 2 : position + 2 + length].decode()
-            position += 2 + length
-            (numbers,) = struct.unpack_from(">i", assignment, position)
-            position += 4
-            yield from ((name, number) for number in struct.unpack_from(f">{numbers}i", assignment, position))
-            position += 4 * numbers
-    except (struct.error, UnicodeDecodeError):
-        return
 
 
 def _consumer(coordinator: Connection, group: str) -> Row | None:

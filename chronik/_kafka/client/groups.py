@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from chronik._kafka.client import share_groups
 from chronik._kafka.client.client import Client
@@ -20,6 +20,11 @@ ONE_GROUP_VERSION = 7
 BY_NAME_VERSION = 9
 """Last version of OffsetCommit with names of topics."""
 OFFSETS_TOPIC = "__consumer_offsets"
+
+
+class Committed(NamedTuple):
+    offset: int
+    metadata: str = ""
 
 
 class NoOffsetError(ValueError):
@@ -59,13 +64,19 @@ def _groups_of(client: Client, node: int) -> list[list_groups.ListedGroup] | Non
 
 def committed(client: Client, group: str, places: Iterable[Place] | None = None, node: int | None = None, stable: bool = False) -> dict[Place, int]:
     """Committed offsets of a group, of all partitions without `places`. `node`: its coordinator, if known. `stable` waits for transactions."""
+    return {place: one.offset for place, one in committed_with_metadata(client, group, places, node, stable).items()}
+
+
+def committed_with_metadata(
+    client: Client, group: str, places: Iterable[Place] | None = None, node: int | None = None, stable: bool = False
+) -> dict[Place, Committed]:
     topics: dict[str, offset_fetch.OffsetFetchRequestTopic] | None = None if places is None else {}
     for name, number in places or ():
         assert topics is not None
         topics.setdefault(name, offset_fetch.OffsetFetchRequestTopic(name=name)).partition_indexes.append(number)
     request = offset_fetch.OffsetFetchRequest(group_id=group, topics=None if topics is None else list(topics.values()), require_stable=stable)
 
-    def attempt() -> dict[Place, int]:
+    def attempt() -> dict[Place, Committed]:
         place = client.coordinator(group) if node is None else client.broker(node)
         answer = place.ask(request, offset_fetch.OffsetFetchResponse, ONE_GROUP_VERSION)
         check(answer.error_code, f"offsets of group {group}")
@@ -74,7 +85,7 @@ def committed(client: Client, group: str, places: Iterable[Place] | None = None,
             for partition in topic.partitions:
                 check(partition.error_code, f"offset of group {group} for {topic.name}-{partition.partition_index}")
                 if partition.committed_offset >= 0:
-                    found[topic.name, partition.partition_index] = partition.committed_offset
+                    found[topic.name, partition.partition_index] = Committed(partition.committed_offset, partition.metadata or "")
         return found
 
     return client.retry(attempt)

@@ -15,6 +15,14 @@ Place = tuple[str, int]
 """A topic and the number of a partition."""
 
 
+def by_topic(places: Iterable[Place]) -> dict[str, list[int]]:
+    """The numbers of the partitions, by topic. Keeps their order."""
+    topics: dict[str, list[int]] = {}
+    for name, number in places:
+        topics.setdefault(name, []).append(number)
+    return topics
+
+
 def leaders(client: Client, places: Iterable[Place]) -> dict[int, list[Place]]:
     """Partitions by the node that leads them. Raises RefusedError for a partition that does not exist or has no leader."""
     wanted = sorted(set(places))

@@ -1,39 +1,39 @@
-"""The consumers of the REST proxy, with aiokafka's own state of positions and no broker."""
+"""The consumer instances of the REST proxy, with a mock in place of their consumers."""
 
 import asyncio
+import threading
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import create_autospec
 
 import httpx
 import pytest
-from aiokafka import AIOKafkaConsumer, TopicPartition
+from starlette.concurrency import run_in_threadpool
 
+from chronik._kafka.client.assignment import Polled
+from chronik._kafka.client.group_consumer import GroupConsumer
+from chronik._kafka.records.reader import Record
 from gateway.node import Caller
-from gateway.rest import consumers, instances
+from gateway.rest import consumers, instances, produce_v2, threads
 from gateway.rest.app import create_app
-from gateway.rest.tunneled import TunneledConsumer
+from gateway.rest.bodies import answer
 from tests.clock import LOOP_TURNS
 
-INSTANCE, PLACE = "/consumers/g/instances/one", TopicPartition("t", 0)
+INSTANCE = "/consumers/g/instances/one"
 CALLERS = {b"operator": Caller("token", "::1", True), b"namesake": Caller("token", "::1"), b"other": Caller("other", "::1")}
 
 
 @pytest.fixture
 async def proxy(monkeypatch):
     """An HTTP client of the operator, and the consumer of its instance."""
-    started = []
-
-    async def start(consumer):
-        started.append(consumer)
-        consumer.assign([PLACE])
-        consumer.seek, consumer._closed = consumer._subscription.seek, True
-
-    monkeypatch.setattr(TunneledConsumer, "start", start)
-    node = SimpleNamespace(ask=lambda _: "", identify=lambda scope: CALLERS[dict(scope["headers"])[b"authorization"]])
+    consumer = create_autospec(GroupConsumer, instance=True)
+    consumer.peek.return_value = []
+    consumer.assignment.return_value = []
+    monkeypatch.setattr(instances, "GroupConsumer", lambda *_: consumer)
+    node = SimpleNamespace(ask=lambda _: "", client=lambda _: None, identify=lambda scope: CALLERS[dict(scope["headers"])[b"authorization"]])
     transport = httpx.ASGITransport(create_app(node))
     async with httpx.AsyncClient(transport=transport, base_url="http://proxy", headers={"authorization": "operator"}) as client:
         assert (await client.post("/consumers/g", json={"name": "one", "format": "json"})).status_code == 200
-        yield client, started[0]
+        yield client, consumer
 
 
 @pytest.mark.parametrize(
@@ -62,48 +62,43 @@ async def test_only_its_owner_uses_an_instance(proxy, headers, code):
 )
 async def test_a_browser_cannot_poll(proxy, headers, status):
     client, consumer = proxy
-    consumer.getmany = AsyncMock(return_value={})
     await client.post(f"{INSTANCE}/positions", json={}, headers={"user-agent": "Mozilla/5.0 PowerShell/7"})
     await client.get(f"{INSTANCE}/assignments", headers=headers)
     assert (await client.get(f"{INSTANCE}/records", headers=headers)).status_code == status
-    assert consumer.getmany.called == (status == 200)
+    assert consumer.peek.called == (status == 200)
 
 
 @pytest.mark.parametrize(("values", "returned"), [((b"1", b"2"), 2), ((b"1", b"bad"), 1), ((b"bad", b"2"), 0), ((), 0)])
-async def test_a_commit_covers_only_returned_records(proxy, monkeypatch, values, returned):
+async def test_positions_move_only_past_returned_records(proxy, values, returned):
     client, consumer = proxy
-    found = [SimpleNamespace(**PLACE._asdict(), offset=offset, key=None, value=value, headers=()) for offset, value in enumerate(values)]
-    consumer.getmany = AsyncMock(return_value={PLACE: found})
-    consumer.seek(PLACE, len(found))
-    commits, rows = [], consumers._rows
-
-    def commit():
-        commits.append(consumer._subscription.subscription.assignment.all_consumed_offsets()[PLACE].offset)
-
-    monkeypatch.setattr(consumers, "_rows", lambda *arguments: commit() or rows(*arguments))
+    found = [Polled(("t", 0), Record(offset, 0, None, value)) for offset, value in enumerate(values)]
+    consumer.peek.return_value = found
     await client.get(f"{INSTANCE}/records")
-    commit()
-    assert commits == [0, returned]
+    assert [one for call in consumer.advance.call_args_list for one in call.args[0]] == found[:returned]
 
 
-async def test_a_failed_poll_moves_no_position(proxy, monkeypatch):
-    _, consumer = proxy
-    other = TopicPartition("t", 1)
-    consumer.assign([PLACE, other])
-    consumer.seek(PLACE, 3)
-    consumer.seek(other, 5)
+async def test_slow_requests_hold_up_neither_other_services_nor_other_callers(proxy, monkeypatch):
+    client, _ = proxy
+    released, waiting = threading.Event(), []
 
-    async def getmany(_, timeout_ms, max_records):
-        consumer.seek(PLACE, 4)
-        if max_records == 1:
-            return {PLACE: [SimpleNamespace(offset=3)]}
-        consumer.seek(other, 9)
-        raise UnicodeError
+    def produce(request, *_):
+        if request.user.unlimited:
+            waiting.append(request)
+            released.wait(60)
+        return answer({})
 
-    monkeypatch.setattr(AIOKafkaConsumer, "getmany", getmany)
-    with pytest.raises(UnicodeError):
-        await consumer.getmany(timeout_ms=0, max_records=100)
-    assert [await consumer.position(one) for one in (PLACE, other)] == [3, 5]
+    monkeypatch.setattr(produce_v2, "_produce", produce)
+    slow = asyncio.gather(*(client.post("/topics/t", json={}) for _ in range(threads.CALLER_THREADS_MAX + 10)))
+    try:
+        while len(waiting) < threads.CALLER_THREADS_MAX:
+            await asyncio.sleep(0.01)
+        assert await run_in_threadpool(len, waiting) == await asyncio.to_thread(len, waiting) == threads.CALLER_THREADS_MAX
+        assert (await client.post("/topics/t", json={}, headers={"authorization": "other"})).status_code == 200
+        assert (await client.get(f"{INSTANCE}/records")).json() == []
+        assert len(waiting) == threads.CALLER_THREADS_MAX
+    finally:
+        released.set()
+    assert {one.status_code for one in await slow} == {200}
 
 
 @pytest.mark.slow
@@ -115,19 +110,18 @@ async def test_a_deletion_makes_room_below_the_limit(proxy):
     assert [(await client.post("/consumers/g", json={})).status_code for _ in range(2)] == [200, 429]
 
 
-async def test_an_instance_expires_only_while_it_is_idle(skip_time, proxy, monkeypatch):
+async def test_an_instance_expires_only_while_it_is_idle(skip_time, proxy):
     client, consumer = proxy
-    stopped = asyncio.Event()
+    loop, stopped = asyncio.get_running_loop(), asyncio.Event()
 
-    async def slow_poll(**_):
+    async def pass_time():
         skip_time(2 * instances.IDLE_S)
         for _ in range(LOOP_TURNS):
             await asyncio.sleep(0)
-        return {}
+        return []
 
-    consumer.stop = AsyncMock(side_effect=stopped.set)
-    consumer.getmany = slow_poll
-    monkeypatch.setattr(instances, "REQUEST_S", 100 * instances.IDLE_S)
+    consumer.close.side_effect = lambda: loop.call_soon_threadsafe(stopped.set)
+    consumer.peek.side_effect = lambda *_: asyncio.run_coroutine_threadsafe(pass_time(), loop).result()
     polls = await asyncio.gather(*(client.get(f"{INSTANCE}/records") for _ in range(3)))
     assert [one.json() for one in polls] == [[], [], []] and not stopped.is_set()
     skip_time(instances.IDLE_S)
