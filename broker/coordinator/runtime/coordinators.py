@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
@@ -90,6 +91,12 @@ class Coordinators(Generic[M]):
     def has_room(self, new: bool) -> bool:
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""
         return self.memory_bytes() < (int(self.stored_bytes_max * NEW_NAMES_SHARE) if new else self.stored_bytes_max)
+
+    def share_bytes(self) -> int:
+        """Memory that each partition may use so that every node, also the one with the most replicas, has room for new names."""
+        topic = self._image().topics.get(self.topic)
+        replicas = Counter(node for one in topic.partitions for node in one.replicas) if topic is not None else Counter()
+        return int(self.stored_bytes_max * NEW_NAMES_SHARE) // max(replicas.values(), default=1)
 
     def leading(self) -> list[M]:
         """Return the coordinators whose partitions this node leads. Each must still check whether it may respond."""

@@ -1,4 +1,4 @@
-"""Background work of a leading transaction coordinator: send markers, abort transactions that time out, expire unused transactional ids.
+"""Background work of a leading transaction coordinator: send markers, abort transactions that time out, remove unused transactional ids.
 
 Nothing here is replicated: a new leader restarts the work of every transaction that is not complete. Timeouts use the driver's clock and start when
 this leader first sees the transaction, so a wrong wall clock never aborts one early. Loop thread only; no asyncio.
@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+from broker.coordinator.transactions.crowding import CROWDED_SHARE, IDLE_MS_MIN, making_room
 from broker.coordinator.transactions.machine import Producer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, IDLE, Transaction, TransactionState
@@ -121,6 +122,23 @@ class Leader:
         idle_since_ms = self._wall_time_ms() - expiration_ms
         idle = [t.transactional_id for t in machine.transactions.values() if t.state in IDLE and t.updated_ms < idle_since_ms]
         self._expire_next(idle, idle_since_ms)
+
+    def make_room(self, memory_bytes_max: int) -> bool:
+        """Remove idle ids before their time if this coordinator nearly has `memory_bytes_max`, or the most that a partition can store.
+
+        Returns whether it has looked at its ids, which takes time.
+        """
+        machine = self.machine
+        fullness = machine.fullness(memory_bytes_max)
+        if fullness < CROWDED_SHARE:
+            return False
+        idle_since_ms = self._wall_time_ms() - IDLE_MS_MIN
+        names = making_room(machine.transactions.values(), fullness, idle_since_ms)
+        if names:
+            idle_s = (self._wall_time_ms() - machine.transactions[names[-1]].updated_ms) // 1000
+            log.info("%d transactional ids such as %.200r make room for new ones; they were unused for %d s or more", len(names), names[-1], idle_s)
+            self._expire_next(names, idle_since_ms)
+        return True
 
     def _expire_next(self, idle: list[str], idle_since_ms: int) -> None:
         """Delete some of `idle`, and the next ones when the last of these is gone. After an error, the next `expire` finds the rest."""

@@ -142,6 +142,10 @@ class TransactionMachine:
             self.size_bytes += change * size
             self.memory_bytes += change * (_TRANSACTION_BYTES + 2 * size + _PARTITION_BYTES * len(self.transactions[transactional_id].partitions))
 
+    def fullness(self, memory_bytes_max: int) -> float:
+        """The used share of `memory_bytes_max`, or of the size up to which new ids are accepted, whichever is higher."""
+        return max(self.memory_bytes / max(memory_bytes_max, 1), self.size_bytes / STATE_BYTES_MAX)
+
     def replay_marker(self, producer_id: int, producer_epoch: int, committed: bool) -> None:
         """No record of this topic belongs to a transaction."""
 
@@ -191,7 +195,7 @@ class TransactionMachine:
         known = self.transactions.get(transactional_id)
         if known is None:
             if self.size_bytes > STATE_BYTES_MAX or not self.has_room(True):
-                return _refuse(ErrorCode.POLICY_VIOLATION)
+                return _refuse(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # clients retry, and idle ids make room
             made = Transaction(transactional_id, _require_id(new_producer_id), 0, TransactionState.EMPTY, timeout_ms, updated_ms=now_ms)
             return self._write(None, made, Answer(ErrorCode.NONE, made.producer_id, 0))
         if known.state in DECIDED:

@@ -23,7 +23,7 @@ from broker.coordinator.transactions.markers import MarkerReceiver, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSION_EPOCH_BUMP, TopicPartition, Transaction
 from broker.coordinator.transactions.verifier import Verifier
 from broker.coordinator.transactions.wire import METHOD_MARKERS, decode_questions, encode_errors
-from broker.io.steps import CHANGE, Steps, run_steps
+from broker.io.steps import CHANGE, TURN, Steps, run_steps
 from broker.partition.verification import TransactionQuestion
 from broker.settings import int_setting
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -32,6 +32,7 @@ from raft.api import Clock
 MARKERS_WAIT_MS = 200
 TICK_MS = 1_000
 EXPIRY_TICKS = 60
+ROOM_TICKS = 5
 
 Run = Callable[[TransactionMachine, int], Outcome[Answer]]
 """(machine, new producer id or -1) -> outcome of the operation."""
@@ -107,6 +108,14 @@ class TransactionService:
         if self._ticks % EXPIRY_TICKS == 0:
             for leader in leaders:
                 leader.expire(expiration_ms)
+        if self._ticks % ROOM_TICKS == 0:
+            run_steps(self._make_room(leaders), self._clock.call_soon)
+
+    def _make_room(self, leaders: list[Leader]) -> Steps[None]:
+        memory_bytes_max = self.coordinators.share_bytes() if leaders else 0
+        for leader in leaders:
+            if leader.make_room(memory_bytes_max):
+                yield TURN
 
     def _abort_all(self, leaders: list[Leader]) -> Steps[None]:
         for transaction in (one for leader in leaders for one in leader.take_timed_out()):

@@ -15,6 +15,7 @@ from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import RETENTION_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
 
+GROUPS_MAX = 10_000
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""
 
@@ -53,7 +54,7 @@ class NamedResources(NamedTuple):
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
 
 
-_GROUPS = NamedResources(RESOURCE_GROUP, "group", GROUP_SETTINGS, check_group_configs, count_max=10_000)
+_GROUPS = NamedResources(RESOURCE_GROUP, "group", GROUP_SETTINGS, check_group_configs, count_max=GROUPS_MAX)
 _SUBSCRIPTIONS = NamedResources(
     RESOURCE_CLIENT_METRICS, "subscription", CLIENT_METRICS_SETTINGS, lambda configs, *_: subscription_of(configs), count_max=100
 )

@@ -13,6 +13,7 @@ from broker.node.health.certificate_watch import CertificateWatch
 from broker.node.health.disk_forecast import DiskForecast
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.mirrors import mirror_problems
+from broker.node.health.near_limits import cluster_uses, near_limits, node_uses
 from broker.node.health.neighbours import Follower, Neighbours, NodeReport
 from broker.node.health.problem_log import ProblemLog
 from broker.node.health.problems import (
@@ -67,6 +68,7 @@ class Health:
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
+        self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
         self.replacement: Replacement | None = None  # while the node serves
         self.neighbours = Neighbours(
             base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report, base.config.network.report_interval_ms
@@ -202,6 +204,7 @@ class Health:
             found += state_problems(progress.member.memory_parts(), node)
             groups, transactions = progress.member.coordination.groups, progress.member.transactions.service.coordinators
             found += coordinator_problems(groups.leading(), transactions.leading(), node)
+            found += near_limits(node_uses(progress.member.memory_parts(), groups.leading()), node)
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems
@@ -235,7 +238,7 @@ class Health:
                 Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run kraft-ctl task cancel {task.task_id}", task.node_id)
             )
         found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
-        return found + self._partition_problems() + self._lagging() + self._reported()
+        return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()
 
     def _partition_problems(self) -> list[Problem]:
         """Computed again only when a broker, an assignment, a leader or an isr has changed."""
@@ -245,6 +248,13 @@ class Health:
             found = partition_problems(image, leaders)
             self._cached = (image, leaders.version, found)
         return found
+
+    def _near_limits(self) -> list[Problem]:
+        """Computed again only when the metadata has changed."""
+        image = self._base.image()
+        if self._limits[0] is not image:
+            self._limits = (image, near_limits(cluster_uses(image)))
+        return self._limits[1]
 
     def _lagging(self) -> list[Problem]:
         found = []

@@ -320,7 +320,7 @@ def test_new_transactional_ids_are_refused_when_the_state_is_too_large(t: Steps,
     monkeypatch.setattr(machine, "STATE_BYTES_MAX", 10_000)
     producer = t.init()
     errors = [t.apply(t.machine.init_producer(f"{number:0500}", 5_000, None, 1_000 + number, t.now)).error for number in range(100)]
-    assert set(errors) == {ErrorCode.NONE, ErrorCode.POLICY_VIOLATION}
+    assert set(errors) == {ErrorCode.NONE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
     assert 10_000 < len(t.machine.capture()) < 12_000
     assert t.add((producer.producer_id, producer.epoch)) is ErrorCode.NONE, "known ids are used as before"
     restored = TransactionMachine()

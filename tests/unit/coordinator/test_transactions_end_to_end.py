@@ -226,6 +226,37 @@ def test_markers_are_skipped_only_if_the_controller_confirms_the_deletion() -> N
     assert machine.transactions["tx"].state is TransactionState.COMPLETE_COMMIT
 
 
+@pytest.mark.parametrize("seed", range(examples(4)))
+def test_a_job_that_takes_ever_new_ids_displaces_only_its_own_oldest(seed: int) -> None:
+    """Ten times the ids that fit. An idle application keeps its id, and so does an open transaction of the job."""
+    world = World(seed, bumps=True, loss=0)
+    client = Client(world)
+    client.init()
+    one = world.replicated[TRANSACTIONS_TOPIC, 0]
+    for service in world.services.values():
+        service.coordinators.stored_bytes_max = 60_000
+    answers: list[Answer] = []
+    world.services[one.leader].init_producer("job-0-open", 900_000, None, answers.append)
+    world.services[one.leader].init_producer("job-0-0", 900_000, None, answers.append)
+    world.clock.advance(100)
+    producer = (answers[1].producer_id, answers[1].epoch)
+    world.services[one.leader].add_partitions("job-0-0", producer, [(DATA, 0)], answers.append)
+    for checkpoint in range(1, 400):
+        if world.random.random() < 0.02:
+            world.fail_over((TRANSACTIONS_TOPIC, 0))
+        name = f"job-0-{checkpoint}"
+        assert client.ask(lambda service, done, name=name: service.init_producer(name, 60_000, None, done)).error is ErrorCode.NONE
+        world.clock.advance(2_000)
+    (machine,) = world.services[one.leader].coordinators.leading()
+    assert machine.memory_bytes < 45_000
+    assert machine.transactions["job-0-0"].state is TransactionState.ONGOING
+    kept = sorted(int(name.rpartition("-")[2]) for name in machine.transactions.keys() - {"tx", "job-0-open", "job-0-0"})
+    assert kept == list(range(400 - len(kept), 400))
+    assert len(kept) > 20
+    client.transfer("a")
+    assert client.committed
+
+
 @pytest.mark.parametrize("commit", [True, False])
 def test_a_transaction_ends_in_a_deleted_topic_so_that_it_can_be_restored(commit: bool) -> None:
     world = World(5, bumps=True, loss=0)
@@ -368,7 +399,10 @@ def test_new_transactional_ids_are_refused_when_all_together_take_too_much_memor
     one = world.replicated[TRANSACTIONS_TOPIC, 0]
     (machine,) = world.services[one.leader].coordinators.leading()
     world.services[one.leader].coordinators.stored_bytes_max = machine.memory_bytes + 1
-    assert client.ask(lambda service, done: service.init_producer("another", 60_000, None, done)).error is ErrorCode.POLICY_VIOLATION
+    answers: list[Answer] = []
+    world.services[one.leader].init_producer("another", 60_000, None, answers.append)
+    world.clock.advance(100)
+    assert answers == [Answer(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)]
     client.init()
     assert client.add(0) is ErrorCode.NONE, "known ids are used as before"
 

@@ -1,0 +1,44 @@
+"""Chooses the idle transactional ids that make room when a coordinator is nearly full. Pure.
+
+Some applications, such as Flink, take a new id all the time. Their ids differ only in numbers, and so form a family. Large families give up
+their oldest ids, so an application with a few fixed ids keeps them however long it is idle. Without a large family, the oldest of all ids go.
+Removing an id is the same as its expiry: an id with an open transaction stays, and a producer of a removed id is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection
+from typing import Final
+
+from broker.coordinator.transactions.state import IDLE, Transaction
+
+CROWDED_SHARE: Final = 0.9
+"""Of a coordinator's limit. The rest is for the ids that arrive while room is made."""
+RELIEVED_SHARE: Final = 0.85
+LARGE_SHARE: Final = 0.1
+"""A family is large if it has this share of a coordinator's ids."""
+IDLE_MS_MIN: Final = 30_000
+"""A producer may still repeat its last request for so long."""
+
+_NUMBER: Final = re.compile(r"[0-9a-fA-F]+")
+
+
+def family_of(transactional_id: str) -> str:
+    """The id without its numbers, which may be hexadecimal."""
+    return _NUMBER.sub("", transactional_id)
+
+
+def making_room(transactions: Collection[Transaction], fullness: float, idle_since_ms: int) -> list[str]:
+    """The ids to remove. `fullness`: the share of its limit that the coordinator uses. Ids that were used since `idle_since_ms` stay."""
+    wanted = len(transactions) - int(len(transactions) * RELIEVED_SHARE / fullness)
+    families = {one.transactional_id: family_of(one.transactional_id) for one in transactions}
+    large = {family for family, size in Counter(families.values()).items() if size >= len(transactions) * LARGE_SHARE}
+    candidates = []
+    for one in transactions:
+        must_give_way = not large or families[one.transactional_id] in large
+        is_idle = one.state in IDLE and one.updated_ms < idle_since_ms
+        if must_give_way and is_idle:
+            candidates.append((one.updated_ms, one.transactional_id))
+    return [name for _, name in sorted(candidates)[:wanted]]

@@ -1,0 +1,29 @@
+"""Which transactional ids make room."""
+
+import random
+
+import pytest
+
+from broker.coordinator.transactions.crowding import family_of, making_room
+from broker.coordinator.transactions.state import Transaction, TransactionState
+
+
+def idle(names):
+    return [Transaction(name, 1, 0, TransactionState.COMPLETE_COMMIT, 1, updated_ms=at) for at, name in enumerate(names)]
+
+
+@pytest.mark.parametrize("names", [("sink-0-17", "sink-12-99999"), ("tx-0d9f3c2a-77b1-4e0f", "tx-aaaaaaaa-0000-ffff")])
+def test_ids_that_differ_in_numbers_are_a_family(names):
+    assert family_of(names[0]) == family_of(names[1]) != family_of("billing-1")
+
+
+def test_only_a_large_family_gives_way():
+    found = idle(["billing-1", *(f"sink-{number}" for number in range(99))])
+    assert making_room(found, 1.0, 1_000) == [f"sink-{number}" for number in range(15)]
+    assert making_room(found, 1.0, 3) == ["sink-0", "sink-1"]
+
+
+def test_without_a_large_family_the_oldest_go():
+    source = random.Random(1)
+    names = ["".join(source.choices("ghijklmnop", k=12)) for _ in range(95)]
+    assert making_room(idle([*names, *(f"streams-{number}" for number in range(5))]), 1.0, 1_000) == names[:15]
