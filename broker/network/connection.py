@@ -108,6 +108,7 @@ class Connection(asyncio.BufferedProtocol):
         "peer",
         "produces",
         "received_ns",
+        "redirected",
         "rights",
         "session",
         "slots",
@@ -143,6 +144,7 @@ class Connection(asyncio.BufferedProtocol):
         self.produces = False
         self.frame_limit_bytes = listener.limits.frame_bytes
         self.software = ("", "")
+        self.redirected: dict[bytes, int] | None = None
         self.peer = "?"
         self.local_host = ""
         self.local_port = 0

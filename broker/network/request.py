@@ -44,6 +44,8 @@ class ClientConnection(Protocol):
     local_port: int
     software: tuple[str, str]
     """Name and version of the client library, from ApiVersions."""
+    redirected: dict[bytes, int] | None
+    """By group id, when the client came back after it was sent to a follower; 0 until then. Only `broker.serving.nearest` uses it."""
     via: ListenerConfig
     """The listener that it came through."""
     received_ns: int

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from broker.metadata.levels import FOLLOWER_READS
-from broker.network.request import Request
+from broker.network.request import ClientConnection, Request
 from broker.partition.api import Partition, ReadResult
 from broker.serving.services import Services
 from broker.settings.broker import REPLICA_SELECTOR
@@ -13,14 +13,17 @@ from chronik._kafka.protocol.fetch import FetchPartition
 
 LIBRDKAFKA = frozenset(("librdkafka", "confluent-kafka-python", "confluent-kafka-go", "confluent-kafka-dotnet"))
 """Clients whose version is that of their librdkafka."""
+RETURN_MS = 1_000
+"""The leader serves a client that has come back for so long. Its follower may just have died, and librdkafka would stay there if sent again."""
 
 
 class NearestReads:
     """Reads the partitions of one Fetch request. `near`: the brokers in the client's rack."""
 
-    __slots__ = ("_leaders", "_near", "_node_id", "_services")
+    __slots__ = ("_connection", "_leaders", "_near", "_node_id", "_services")
 
-    def __init__(self, services: Services, near: set[int]) -> None:
+    def __init__(self, services: Services, connection: ClientConnection, near: set[int]) -> None:
+        self._connection = connection
         self._leaders = services.broker.leaders
         self._node_id = services.broker.node_id
         self._near = near
@@ -33,10 +36,25 @@ class NearestReads:
         offset, epoch = asked.fetch_offset, asked.current_leader_epoch
         if self._node_id in in_sync:
             partition.read_replica(offset, max_bytes, epoch, read_committed, min_one, done)
-        elif in_sync and (redirection := partition.redirect(offset, epoch, in_sync)) is not None:
-            done(redirection)
-        else:
+            return
+        may_leave = bool(in_sync) and not self._has_just_returned(partition.group_id)
+        redirection = partition.redirect(offset, epoch, in_sync) if may_leave else None
+        if redirection is None:
             partition.read(offset, max_bytes, epoch, read_committed, min_one, done)
+            return
+        if self._connection.redirected is None:
+            self._connection.redirected = {}
+        self._connection.redirected[partition.group_id] = 0
+        done(redirection)
+
+    def _has_just_returned(self, group: bytes) -> bool:
+        redirected = self._connection.redirected
+        if redirected is None or group not in redirected:
+            return False
+        now_ms = self._services.broker.clock.now_ms()
+        if not redirected[group]:
+            redirected[group] = max(now_ms, 1)
+        return now_ms < redirected[group] + RETURN_MS
 
     def way_back(self, asked: FetchPartition) -> int:
         """The leader that has sent the client here, or -1. It accompanies a follower's error: franz-go ignores that while the leader is the same."""
@@ -61,5 +79,5 @@ def nearest_reads(services: Services, request: Request, rack: str) -> NearestRea
     near = {one.node_id for one in services.brokers(request).values() if one.rack == rack and one.feature_level >= FOLLOWER_READS}
     near &= broker.administration.alive()  # A follower that has just stopped still counts as current for an election timeout.
     if broker.node_id in near or (near and broker.settings.get(REPLICA_SELECTOR) and _leaves_dead_followers(*request.connection.software)):
-        return NearestReads(services, near)
+        return NearestReads(services, request.connection, near)
     return None

@@ -1,7 +1,6 @@
 """librdkafka reads from the follower in its rack, and misses nothing while that follower lags or dies, or the leader does."""
 
 import json
-import signal
 from contextlib import closing
 
 import pytest
@@ -69,9 +68,6 @@ def test_a_consumer_stays_in_its_rack_while_that_is_possible(tmp_path):
             wait_until("the lagging follower is left", lambda: orders.exchange() != near.node)
             near.faults()
             wait_until("the follower has caught up", lambda: orders.exchange() == near.node)
-            # The leader must know first. Otherwise it may send librdkafka back to the dead node, where it stays (docs/guides/nearest-replica.md).
-            near.send(signal.SIGSTOP)
-            wait_until("the leader to miss it", lambda: f"node {near.node} (" in cluster.nodes[leader].get("/health")[1])
             near.kill()
             wait_until("the dead follower is left", lambda: orders.exchange() != near.node)
             near.start()

@@ -6,6 +6,7 @@ import pytest
 
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import ReadResult
+from broker.serving.nearest import RETURN_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
@@ -34,6 +35,17 @@ def fetch(world, rack, version=12, client=None, **more):
 def test_a_client_is_sent_on_without_waiting_also_within_a_session(world, version):
     assert fetch(world, "b", version, max_wait_ms=60_000, session_epoch=0).preferred_read_replica == 2
     assert fetch(world, "b", version, session_id=101, session_epoch=1).preferred_read_replica == 2
+
+
+def test_a_client_that_comes_back_is_served_until_the_leader_would_know_of_a_dead_follower(world):
+    client = world.client()
+    for _ in range(2):
+        assert fetch(world, "b", client=client).preferred_read_replica == 2
+        world.clock.advance(5_000)
+        assert fetch(world, "b", client=client).preferred_read_replica == -1
+        world.clock.advance(RETURN_MS - 1)
+        assert fetch(world, "b", client=client).preferred_read_replica == -1
+        world.clock.advance(1)
 
 
 @pytest.mark.parametrize("reason", ["other rack", "no selector", "out of sync", "older version"])
