@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from broker.partition.partition import Partition
-from broker.partition.retention import entries_bytes, expired
+from broker.partition.retention import ended_ms, entries_bytes, expired
 from broker.partition.tier_state import TierState
 from broker.remote.spans import Span
 from broker.tiering.cache import SpanCache
@@ -32,8 +32,17 @@ def releasable(partition: Partition, segments: Sequence[SegmentSummary], now_ms:
     if config.local_retention_ms < 0 and config.local_retention_bytes < 0:  # a new replica would have to copy all records
         return uploaded if any(not replica.voter for replica in partition.group.replicas()) else 0
     local = replace(config, retention_ms=config.local_retention_ms, retention_bytes=config.local_retention_bytes)
-    found = expired(segments, partition.local_start_offset, uploaded, local, now_ms)
+    found = expired(_without_future(segments, now_ms), partition.local_start_offset, uploaded, local, now_ms)
     return found.offset if found else 0
+
+
+def _without_future(segments: Sequence[SegmentSummary], now_ms: int) -> list[SegmentSummary]:
+    """For the disks, no record is younger than the end of its segment (KAFKA-20609). Its release deletes nothing, so a wrong clock may be ignored."""
+    found = []
+    for at, segment in enumerate(segments):
+        latest_ms = ended_ms(segments, at, now_ms)
+        found.append(segment._replace(max_timestamp=latest_ms) if segment.max_timestamp > latest_ms else segment)
+    return found
 
 
 async def live_bytes(cache: SpanCache, spans: Sequence[Span], start: int) -> int:

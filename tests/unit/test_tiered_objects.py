@@ -21,6 +21,7 @@ from cli.exits import Exit, StartError
 from tests.buckets import MemoryBucket, requests_to
 from tests.simulation.whole.clients import Record, build_batch
 from tests.simulation.workload import decode_values
+from wal.api import SegmentSummary
 from wal.entry import Entry, EntryKind, range_entry
 
 
@@ -86,6 +87,17 @@ def test_a_new_replica_ends_unlimited_local_retention(settings, voter, unfinishe
     shares = SimpleNamespace(first_unfinished=lambda: unfinished)
     partition = SimpleNamespace(config=TopicConfig.parse(settings), tier=TierState(1, 60), local_start_offset=0, group=group, shares=shares)
     assert releasable(partition, [], 0, False) == expected
+
+
+@pytest.mark.parametrize("timestamp", [-1, 1_500, 2_001, 9_000, 1 << 62])
+@pytest.mark.parametrize(("now_ms", "expected"), [(2_400, 0), (3_001, 10), (4_001, 20), (99_000, 20)])
+def test_a_record_from_the_future_leaves_the_disks_with_its_neighbours(timestamp, now_ms, expected):
+    rows = (timestamp, 1_000), (2_900, 2_000), (timestamp, 3_000)
+    segments = [SegmentSummary(at, at, 10 * at, 10 * at + 10, 100, newest, created, 1) for at, (newest, created) in enumerate(rows)]
+    config = TopicConfig.parse({"local.retention.ms": "1000"})
+    shares = SimpleNamespace(first_unfinished=lambda: None)
+    partition = SimpleNamespace(config=config, tier=TierState(1, 20), local_start_offset=0, shares=shares)
+    assert releasable(partition, segments, now_ms, False) == expected
 
 
 @pytest.mark.parametrize(("endpoint", "unsigned"), [("https://127.0.0.1:1", True), ("http://127.0.0.1:1", False)])
