@@ -47,6 +47,10 @@ class DamagedObject(BucketError):
     """The store has answered, but the object is too short or has other bytes."""
 
 
+class RefusedDeletion(BucketError):
+    """The store keeps an object: a retention policy holds it, or the right to delete is missing. Other requests may work."""
+
+
 class _WantsChecksum(BucketError):
     """A bucket with Object Lock has refused a write."""
 
@@ -93,7 +97,7 @@ class Bucket:
         self._patience = patience
         self._failure = BaseError
         self._exists = AlreadyExistsError
-        self._directory = Path(config.url.removeprefix("file://")) if config.url.startswith("file://") else None
+        self._directory = Path(config.url.removeprefix("file://")) if is_directory(config.url) else None
         self._client: Any = None if self._directory else self._request("open", "", partial(make_client, config))
 
     def put(self, name: str, data: bytes) -> None:
@@ -225,6 +229,8 @@ class Bucket:
                 kind = _WantsChecksum
             elif isinstance(error, FileNotFoundError) and verb in ("read", "delete"):
                 kind = MissingObject
+            elif verb == "delete":
+                kind = RefusedDeletion
             raise kind(f"cannot {verb} {self.url}/{name}: {reason}") from None
 
 
@@ -259,6 +265,11 @@ def _create_file(path: Path, data: bytes) -> None:
         os.link(aside, path)
     finally:
         aside.unlink(missing_ok=True)
+
+
+def is_directory(url: str) -> bool:
+    """Unlike a cloud's bucket, a directory can be another one on each node, and an empty one once its mount is lost."""
+    return url.startswith("file://")
 
 
 def problems_of(config: RemoteConfig) -> Iterator[str]:

@@ -11,23 +11,33 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from broker.remote.bucket import BucketError
+from broker.remote.bucket import BucketError, is_directory
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.remote.requests import Requests
 from raft.api import Clock
 from wal.troubles import UNTIL_CLEARED, Trouble, Troubles
 
-NOT_OWNER = Trouble(
-    "remote_not_owner",
-    "give remote.url another prefix; or, if the other cluster is gone for good, run kraft-ctl remote take-over (docs/operations/backup.md)",
-    after_ms=5_000,
-    expires_ms=UNTIL_CLEARED,
-)
 RETRY_MS = 3_000
 
 
+def _not_owner(action: str) -> Trouble:
+    return Trouble("remote_not_owner", f"{action} (docs/operations/backup.md)", after_ms=5_000, expires_ms=UNTIL_CLEARED)
+
+
+NOT_OWNER = _not_owner("give remote.url another prefix; or, if the other cluster is gone for good, run kraft-ctl remote take-over")
+FOREIGN = _not_owner(
+    "give remote.url another prefix; or, to replace that cluster by its backup, start all nodes with empty data directories and with "
+    "--restore-from URL --take-over"
+)
+UNMOUNTED = _not_owner("mount the directory again; or, if its files are gone for good, run kraft-ctl remote take-over")
+
+
 class NotOwner(BucketError):
-    """Another cluster may need the objects."""
+    """Another cluster may need the objects, or this is not the real prefix. `trouble` has the advice that fits."""
+
+    def __init__(self, reason: str, trouble: Trouble = NOT_OWNER) -> None:
+        super().__init__(reason)
+        self.trouble = trouble
 
 
 class Claims(Protocol):
@@ -69,6 +79,8 @@ class Ownership:
         self._lease_ms = requests.limits.lease_ms
         self._lock = asyncio.Lock()
         self._seen_token = ""
+        self._seen_number = 0
+        self._trouble = NOT_OWNER
         self._lease_end_ms = 0
         self._owed = True
         self._quiet_ms = 0
@@ -86,14 +98,20 @@ class Ownership:
     async def _confirm(self, fresh: bool) -> None:
         now_ms = self._clock.now_ms()
         if self.refusal and now_ms < self.retry_ms:
-            raise NotOwner(self.refusal)
+            raise NotOwner(self.refusal, self._trouble)
         lease_over = now_ms >= self._lease_end_ms
         if not fresh and not lease_over:
             return  # another check has begun a lease while this one waited for the lock
-        newest = await self._requests.call(read_owner)
+        newest = await self.newest()
         if newest is None or needs_record(newest.token, known=self._claims.knows(newest), lease_over=lease_over, seen_token=self._seen_token):
             newest = await self._renew(newest)
         self._accept(newest, now_ms + self._lease_ms if lease_over else self._lease_end_ms)
+
+    async def newest(self) -> Owner | None:
+        """Read the newest record of the prefix, whoever wrote it."""
+        newest = await self._requests.call(partial(read_owner, last_number=self._seen_number))
+        self._seen_number = newest.number if newest else 0
+        return newest
 
     def owes_record(self, now_ms: int) -> bool:
         return self._owed and now_ms >= self._quiet_ms
@@ -113,18 +131,25 @@ class Ownership:
             await self._begin_lease(self._clock.now_ms(), force=True)
 
     async def _begin_lease(self, now_ms: int, force: bool) -> None:
-        newest = await self._requests.call(read_owner)
+        newest = await self.newest()
         self._accept(await self._renew(newest, force), now_ms + self._lease_ms)
 
     async def _renew(self, newest: Owner | None, force: bool = False) -> Owner:
         """Return a record of this cluster that is newer than `newest`."""
         while True:
+            begins_history = newest is None or not self._claims.knows(newest)
             try:
                 own = await self._claims.successor(newest, force)
             except NotOwner as reason:
-                self._refuse(str(reason))
-                raise NotOwner(self.refusal) from reason
+                if newest is None:
+                    newest = await self.newest()
+                    if newest is not None:
+                        continue  # another node has written the first record meanwhile
+                self._refuse(reason)
+                raise NotOwner(self.refusal, self._trouble) from reason
             newest = await self._requests.call(partial(write_owner, owner=own))
+            if begins_history and is_directory(self._requests.url):
+                continue  # the second claim tells `__meta` that there is a record, so an empty directory is a lost mount from then on
             if self._claims.knows(newest):
                 return newest
 
@@ -132,14 +157,17 @@ class Ownership:
         self._seen_token = newest.token
         self._lease_end_ms = lease_end_ms
         self.refusal = ""
-        self._troubles.clear(NOT_OWNER)
+        self._troubles.clear(self._trouble)
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, reason: NotOwner) -> None:
+        if reason.trouble is not self._trouble:
+            self._troubles.clear(self._trouble)
+        self._trouble = reason.trouble
         self._seen_token = ""
         self._lease_end_ms = 0
         self.retry_ms = self._clock.now_ms() + RETRY_MS
         self.refusal = f"nothing is written to {self._requests.url}: {reason}"
-        self._troubles.report(NOT_OWNER, self.refusal)
+        self._troubles.report(self._trouble, self.refusal)
 
 
 class Deputy:
@@ -161,7 +189,7 @@ class Deputy:
             now_ms = self._clock.now_ms()
             if not fresh and now_ms < self._valid_until_ms:
                 return
-            newest = await self._requests.call(read_owner)
+            newest = await self._ownership.newest()
             if newest is None:
                 raise BucketError(f"this node finds no owner record in {self._requests.url}; remote.url must be the same storage on all nodes")
             if not self._claims.knows(newest):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from operator import methodcaller
 from typing import Protocol, TypeVar
 
-from broker.remote.bucket import DELETES_PER_REQUEST, Bucket, BucketError, Readable, TransientError
+from broker.remote.bucket import DELETES_PER_REQUEST, Bucket, BucketError, Readable, TransientError, is_directory
 from broker.remote.requests import Requests
 
 DELETES_PER_CHECK = DELETES_PER_REQUEST
@@ -48,7 +48,10 @@ class Store:
     async def write(self, work: Callable[[Bucket], _T]) -> _T:
         """Run `work` under the owner's lease."""
         await self._owner.check(fresh=False)
-        return await self._requests.call(work)
+        result = await self._requests.call(work)
+        if is_directory(self.url):
+            await self._owner.check(fresh=True)  # nothing may point to a file in the place of a lost mount
+        return result
 
     async def put(self, name: str, data: bytes, retries: int = 0) -> None:
         """Upload an object under a name that no other data will ever have. `retries` are in addition to those of `Bucket`."""

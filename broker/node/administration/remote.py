@@ -14,6 +14,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.remote.bucket import BucketError
+from broker.remote.ownership import NotOwner
 from broker.tiering.inspection import METHOD_INSPECT
 
 
@@ -80,6 +81,8 @@ class RemoteRequests:
             raise Refused("no_bucket", "this node has no remote.url", "set it on all nodes, and restart them")
         try:
             await member.remote.prefix.ownership.take_over()
+        except NotOwner as error:
+            raise Refused("no_bucket", str(error), error.trouble.action) from error
         except BucketError as error:
-            raise Refused("no_bucket", str(error), "run chronik-server config check; only a prefix of a copy of this cluster can be taken") from error
+            raise Refused("no_bucket", str(error), "mend that and try again; chronik-server config check tries the bucket") from error
         return {"url": url}

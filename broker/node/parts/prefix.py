@@ -8,11 +8,11 @@ from pathlib import Path
 from broker.io.tasks import OneAtATime
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
-from broker.metadata.operations.prefixes import ClaimPrefix, origin_of, places_of
+from broker.metadata.operations.prefixes import ClaimPrefix, new_token, origin_of, places_of
 from broker.node.parts.base import NodeBase
 from broker.remote.bucket import BucketError
 from broker.remote.owner import Owner
-from broker.remote.ownership import Deputy, NotOwner, Ownership
+from broker.remote.ownership import FOREIGN, UNMOUNTED, Deputy, NotOwner, Ownership
 from broker.remote.requests import Requests
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.cluster_id import is_recovery_of
@@ -43,14 +43,16 @@ class MetaClaims:
         if not is_finalized(base.image(), RELEASE_0_3):
             raise BucketError("the bucket is used after kraft-ctl upgrade finalize")
         if newest is not None and newest.origin != origin_of(base.image()):
-            raise NotOwner(f"it belongs to cluster {newest.cluster_id}")
-        token = base.random_id()[:8].hex()
+            raise NotOwner(f"it belongs to cluster {newest.cluster_id}", FOREIGN)
+        token = new_token(base.node_id, base.random_id()[:8])
         claim = ClaimPrefix(self._url, base.node_id, newest.token if newest else "", token, force, self._directory)
         try:
             await base.controller.submit(claim, INTERNAL_TIMEOUT_MS)
         except KafkaError as error:
-            if error.code != ErrorCode.FENCED_INSTANCE_ID or newest is None:
+            if error.code != ErrorCode.FENCED_INSTANCE_ID:
                 raise BucketError(f"the cluster cannot confirm that it owns {self._url}: {error.message}") from error
+            if newest is None:
+                raise NotOwner(error.message, UNMOUNTED) from error
             reason = f"cluster {newest.cluster_id} has taken it over" if self._is_from_restore(newest) else error.message
             raise NotOwner(f"{reason} (last from {newest.address})") from error
         image = base.image()

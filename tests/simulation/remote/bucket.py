@@ -14,7 +14,7 @@ SLOW_S = 3
 class SimBucket(MemoryBucket):
     """Shared by all nodes. `refused`: writes to names that begin with it fail. `hangs`: no request ends. `calls`: how many have begun."""
 
-    url = "file:///simulated"
+    url = "s3://simulated/it"
 
     def __init__(self, scheduler, counts, failure_rate):
         super().__init__()
