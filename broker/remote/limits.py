@@ -13,12 +13,16 @@ class TierLimits:
     """So many spans of one level are replaced by one index."""
     versions_per_folder: int = 500
     """Objects are spread over numbered folders, so that no step lists all objects of a partition."""
-    deletes_per_step: int = 64
+    deletes_per_step: int = 1_000
     """Uploads go on while much is deleted."""
     workers: int = 4
     behind_ms: int = 300_000
     """Records that have waited this long for their upload are reported."""
     topic_sweep_ms: int = 3_600_000
+    refused_deletion_ms: int = 60_000
+    """A deletion that the store has refused is tried again after this time."""
+    elsewhere_fresh_ms: int = 10_000
+    """The status looks again whether remote.url has got the objects of other prefixes."""
 
 
 @dataclass(frozen=True, slots=True)

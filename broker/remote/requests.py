@@ -32,7 +32,7 @@ class Requests:
     """
 
     def __init__(self, config: RemoteConfig, access: BucketAccess, memory: MemoryBudget, earlier_urls: Callable[[], Sequence[str]] = tuple) -> None:
-        self.earlier_urls = earlier_urls
+        self._earlier_urls = earlier_urls
         self.url = config.url.rstrip("/")
         self.limits = access.limits
         self.on_thread = access.on_thread
@@ -61,6 +61,10 @@ class Requests:
         self.downloaded_bytes += len(data)
         return data
 
+    def other_urls(self) -> list[str]:
+        """The earlier prefixes, oldest first."""
+        return [url for url in self._earlier_urls() if url != self.url]
+
     def found_at(self, span: Span) -> str:
         """The URL at which the last download for `span.url` has found its object."""
         return self._found_at.get(span.url, span.url)
@@ -68,7 +72,7 @@ class Requests:
     def _places(self, span: Span) -> list[str]:
         """Names are never reused, and spans have checksums, so any prefix that has the object will do. Copies come before the original."""
         likely = self._found_at.get(span.url, self.url)
-        return list(dict.fromkeys((*filter(None, (likely, self.url)), *reversed(self.earlier_urls()), span.url)))
+        return list(dict.fromkeys((*filter(None, (likely, self.url)), *reversed(self.other_urls()), span.url)))
 
     def _get(self, span: Span, places: Sequence[str]) -> tuple[str, bytes]:
         errors: list[BucketError] = []

@@ -25,6 +25,7 @@ async def inspect(tiering: Tiering, backup: object, payload: bytes) -> bytes:
     group, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
     partitions = tiering.context.partitions
     if not group:
+        await tiering.elsewhere.refresh([one for one in partitions.values() if one.tier.spans and one.leadership()[1]])
         led = [key for key, one in partitions.items() if one.leadership()[1]]
         return msgspec.msgpack.encode({"rows": list(rows(tiering)), "led": led, "backup": backup})
     partition = partitions.get(GroupId(group))
@@ -52,6 +53,7 @@ def rows(tiering: Tiering) -> Iterator[dict[str, Any]]:
                 "pending_bytes": sum(one.size_bytes for one in segments[:-1] if one.end_offset > pending),
                 "paused": tiering.obstacle(partition.config),
                 "error": tiering.problem_of(group),
+                "other_urls": tiering.elsewhere.urls(partition),
             }
 
 

@@ -41,11 +41,12 @@ class TierLeader:
         self._limits = store.limits.tiering
         self._committing = asyncio.Lock()  # a release does not wait for the requests of an upload
         self._proposed = partition.tier
-        self._oldest_folder = ""  # a directory keeps the empty ones before it
+        self._oldest_folders: dict[str, str] = {}  # by the partition's folder; a directory keeps the empty ones before it
         self.may_have_orphans = True
         self.checked_folder = self.folder_number
         self.backlog: tuple[int, int] | None = None  # a time, and the offset up to which records were waiting then
         self.retry_ms = 0
+        self.deletion_retry_ms = 0
         self.next_expiry: tuple[int, object] = 0, None  # the time, unless these settings change before it
         self._expiry: tuple[object, int, int] = None, 0, 0
         self.next_sweep: tuple[int, int] | None = None  # the time, and the log start when it was planned
@@ -157,10 +158,28 @@ class TierLeader:
 
     async def sweep(self, offset: int) -> bool:
         """Delete some objects below `offset`, which is not above the log start. Return whether none is left."""
-        store, tier, all_gone = self._store, self.partition.tier, True
-        for folder in [one for one in await store.folders(self._folder) if one >= self._oldest_folder]:
+        tier = self.partition.tier
+        for folder in await self._partition_folders():
+            if not await self._sweep_folder(folder, offset):
+                return False
+        if offset > tier.swept_offset:
+            await self._commit_spans(tier, [one for one in tier.spans if one.end_offset > offset], swept_offset=offset)
+        return True
+
+    async def _partition_folders(self) -> list[str]:
+        """Objects that were copied here from the prefix of an earlier cluster lie below that cluster's id."""
+        if not self._cache.requests.other_urls():
+            return [self._folder]
+        topics, _, partition = self._folder.split("/", 2)
+        return [f"{root}/{partition}" for root in await self._store.folders(topics)]
+
+    async def _sweep_folder(self, partition_folder: str, offset: int) -> bool:
+        store = self._store
+        oldest = self._oldest_folders.get(partition_folder, "")
+        all_gone = True
+        for folder in [one for one in await store.folders(partition_folder) if one >= oldest]:
             if all_gone:
-                self._oldest_folder = folder
+                self._oldest_folders[partition_folder] = folder
             ends = {name: parsed[2] for name in await store.names(folder) if (parsed := parse_name(name))}
             old = [name for name, end in ends.items() if end <= offset]
             await store.delete(old[: self._limits.deletes_per_step])
@@ -169,6 +188,4 @@ class TierLeader:
             if ends and not old:
                 break
             all_gone &= len(old) == len(ends)
-        if offset > tier.swept_offset:
-            await self._commit_spans(tier, [one for one in tier.spans if one.end_offset > offset], swept_offset=offset)
         return True

@@ -16,6 +16,7 @@ from wal.troubles import Troubles
 
 METHOD_READS = "tier.reads"
 RETRY_MS = 3_000
+FORGET_MS = 15_000
 
 
 class Readers:
@@ -38,6 +39,15 @@ class Readers:
                 self._tasks.spawn(self._ask(broker, span))
         return found
 
+    def forget_old_failures(self, now_ms: int) -> None:
+        """A broker that is no longer asked keeps no records on the disks: it is gone, or nothing waits for its answer."""
+        for broker in [one for one in self.failures if one not in self._asking and now_ms >= self._retry_ms[one] + FORGET_MS]:
+            self._forget_failure(broker)
+
+    def _forget_failure(self, broker: int) -> None:
+        self._troubles.clear(FAILING, f"node {broker}")
+        self.failures.pop(broker, None)
+
     async def _ask(self, broker: int, span: Span) -> None:
         try:
             error = (await self._links.call(broker, METHOD_READS, msgspec.msgpack.encode(span), 60_000)).decode()
@@ -50,8 +60,7 @@ class Readers:
             self.failures[broker] = f"records stay on the disks, because node {broker} {error}"
             self._troubles.report(FAILING, self.failures[broker], f"node {broker}")
         else:
-            self._troubles.clear(FAILING, f"node {broker}")
-            self.failures.pop(broker, None)
+            self._forget_failure(broker)
             self._confirmed.add(broker)
 
     async def _serve(self, _sender: int, payload: bytes) -> bytes:

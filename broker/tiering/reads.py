@@ -43,6 +43,7 @@ class Reads:
         self._waiting: dict[_Key, list[tuple[int, Blocks]] | ErrorCode] = {}
         self._active: dict[str, int] = {}  # the time of each partition's last read, oldest first
         self._stalled = False
+        self._unreadable: _Key | None = None  # of the last read that has failed
 
     def read(self, tier: TierState, offset: int, max_bytes: int, done: Blocks) -> None:
         key = tier.spans[0].name, offset
@@ -51,6 +52,7 @@ class Reads:
             self._waiting[key] = SLOW if self._stalled else []
             self._tasks.spawn(self._read(tier, key))
         if blocks:
+            self._succeeded(key)
             self._read_ahead(tier, offset, max_bytes)
             done(blocks)
         elif isinstance(waiting := self._waiting[key], ErrorCode):
@@ -77,6 +79,12 @@ class Reads:
         for max_bytes, done in waiting if isinstance(waiting, list) else ():
             self._clock.call_soon(partial(done, found(max_bytes) if found else later))
 
+    def _succeeded(self, key: _Key) -> None:
+        """Other reads that still fail report the problem again at their next attempt."""
+        if key == self._unreadable:
+            self._unreadable = None
+            self._troubles.clear(UNREADABLE)
+
     def _give_up(self, key: _Key) -> None:
         self._stalled = True
         self._answer(key, SLOW)
@@ -90,8 +98,10 @@ class Reads:
             finally:
                 timer.cancel()
             self._stalled = False
+            self._succeeded(key)
             self._answer(key, SLOW, lambda max_bytes: self._cached(tier, key[1], max_bytes) or [block])
         except BucketError as error:
+            self._unreadable = key
             self._troubles.report(UNREADABLE, str(error))
             self._answer(key, ErrorCode.KAFKA_STORAGE_ERROR)
             await asyncio.sleep(RETRY_MS / 1000)  # clients retry at once, and requests cost money

@@ -16,12 +16,14 @@ from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.prefixes import origin_of
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
-from broker.remote.bucket import BucketError
+from broker.remote.bucket import BucketError, RefusedDeletion, is_directory
+from broker.remote.ownership import NotOwner
 from broker.remote.pins import Pins
 from broker.remote.requests import FAILING
 from broker.remote.store import Store
 from broker.replicas.retention import Queues
 from broker.tiering.cache import SpanCache
+from broker.tiering.elsewhere import Elsewhere
 from broker.tiering.expiry import releasable, uploadable
 from broker.tiering.leader import Interrupted, TierLeader
 from broker.tiering.readers import Readers
@@ -34,7 +36,14 @@ log = logging.getLogger("chronik_cluster")
 
 STUCK = Trouble("remote_stuck", "look at the other problems of this node; records stay on the disks meanwhile", after_ms=30_000, expires_ms=20_000)
 BEHIND = Trouble("remote_behind", "check the speed and the request limits of the bucket; records stay on the disks meanwhile")
-NOT_COMPACTED = Trouble("remote_not_compacted", "set cleanup.policy=delete again, or delete the tiered records", expires_ms=30_000)
+NOT_COMPACTED = Trouble(
+    "remote_not_compacted",
+    "set cleanup.policy=delete again; or set it to compact,delete until retention or DeleteRecords has removed the uploaded records",
+    expires_ms=30_000,
+)
+NOT_DELETED = Trouble(
+    "remote_not_deleted", "give the nodes the right to delete, or wait until the bucket's lock ends; the bucket grows meanwhile", expires_ms=180_000
+)
 COSTS_PER_RUN = 2_000
 """A partition costs one. If it is tiered and this node leads it, each segment costs one, too."""
 RETRY_MS = 3_000
@@ -99,6 +108,7 @@ class Tiering:
         self._workers = OneAtATime(context.tasks.spawn)
         self._releases = OneAtATime(context.tasks.spawn)
         self._readers = Readers(context.node_id, cache.requests, context.clock, context.links, context.tasks, context.troubles)
+        self.elsewhere = Elsewhere(store, cache, context.clock, context.tasks)
         self._image: MetadataImage | None = None
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
         self._gone_ms: dict[str, int] = {}
@@ -132,6 +142,7 @@ class Tiering:
                 segments = leader.partition.segments()
                 left -= len(segments)
                 self._visit(leader, segments, now_ms)
+        self._readers.forget_old_failures(now_ms)
         self._start_workers()
 
     def _start_workers(self) -> None:
@@ -151,6 +162,8 @@ class Tiering:
             if leader.leads and leader.partition is partition:
                 return leader
             self._recovered(self._leaders.pop(group))
+            for kind in (BEHIND, NOT_DELETED):
+                self.context.troubles.clear(kind, _name(leader.partition))
         if partition is None or not (partition.config.tiered or partition.tier.version) or partition.observed or not partition.group.serving:
             return None
         folder = f"{self._root()}/{partition.topic_id.hex()}/{partition.index}"
@@ -182,6 +195,8 @@ class Tiering:
         partition = leader.partition
         if not end or leader.backlog is None or leader.backlog[1] <= max(partition.tier.end_offset, partition.log_start_offset):
             leader.backlog = (now_ms, end) if end else None
+            if not end:
+                self.context.troubles.clear(BEHIND, _name(partition))
         elif (waited_ms := now_ms - leader.backlog[0]) >= self._limits.behind_ms:
             name = _name(partition)
             self.context.troubles.report(BEHIND, f"{name}: records have waited for their upload for {waited_ms // 60_000} minutes", name)
@@ -194,7 +209,7 @@ class Tiering:
         holders = context.image().holders(partition.group_id)
         short = not holders.isdisjoint(self._short)
         unconfirmed = self._readers.unconfirmed(holders & context.alive(), partition.tier.spans[-1])
-        if unconfirmed and (not short or self.store.url.startswith("file:")):  # only a directory can be another one on each node
+        if unconfirmed and (not short or is_directory(self.store.url)):
             return
         if not short and context.pins.logs_pinned:
             return
@@ -215,6 +230,25 @@ class Tiering:
             for kind in (FAILING, STUCK):
                 self.context.troubles.clear(kind, _name(leader.partition))
 
+    def _failed(self, leader: TierLeader, error: BucketError | Interrupted) -> None:
+        group = leader.partition.group_id
+        name = _name(leader.partition)
+        if self._leaders.get(group) is not leader:
+            return  # nothing would end the problem
+        leader.retry_ms = self.context.clock.now_ms() + RETRY_MS
+        self.failures[group] = str(error)
+        if isinstance(error, Interrupted):
+            self.context.troubles.report(STUCK, f"{name}: {error}", name)
+        else:
+            self._report_failing(error, f"{name}: {error}", name)
+
+    def _report_failing(self, error: BucketError, text: str, subject: str = "") -> None:
+        """Ownership reports its refusals itself, with other advice."""
+        if isinstance(error, NotOwner):
+            self.context.troubles.clear(FAILING, subject)
+        else:
+            self.context.troubles.report(FAILING, text, subject)
+
     async def _work(self) -> None:
         """Partitions take turns, one object at a time."""
         while self._queue:
@@ -223,10 +257,7 @@ class Tiering:
                 more = leader.leads and await self._step(leader)
                 self._recovered(leader)
             except (BucketError, Interrupted) as error:
-                name = _name(leader.partition)
-                leader.retry_ms = self.context.clock.now_ms() + RETRY_MS
-                self.failures[leader.partition.group_id] = str(error)
-                self.context.troubles.report(FAILING if isinstance(error, BucketError) else STUCK, f"{name}: {error}", name)
+                self._failed(leader, error)
             finally:
                 if more:
                     self._queue.append(leader)
@@ -239,6 +270,9 @@ class Tiering:
         for part in (self._upload, self._expire, self._sweep):
             try:
                 await part(leader)
+            except RefusedDeletion as error:  # uploads go on at full speed
+                leader.deletion_retry_ms = self.context.clock.now_ms() + self._limits.refused_deletion_ms
+                self.context.troubles.report(NOT_DELETED, str(error), _name(leader.partition))
             except (BucketError, Interrupted) as error:
                 failure = failure or error
         if failure is not None:
@@ -253,7 +287,7 @@ class Tiering:
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
         await leader.upload(end, self.context.wall_time_ms())
         leader.may_have_orphans = orphans
-        if orphans and (partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder):
+        if orphans and self._may_delete(leader) and (partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder):
             await leader.delete_orphans()
 
     def _expiry_is_due(self, leader: TierLeader) -> bool:
@@ -275,8 +309,11 @@ class Tiering:
             leader.next_expiry = later
             partition.advance_log_start(offset, partial(_log_deletion, partition))
 
+    def _may_delete(self, leader: TierLeader) -> bool:
+        return bool(self.store.url) and self.context.clock.now_ms() >= leader.deletion_retry_ms
+
     def _sweep_is_due(self, leader: TierLeader) -> bool:
-        return bool(self.store.url) and leader.next_sweep is not None and self.context.clock.now_ms() >= leader.next_sweep[0]
+        return self._may_delete(leader) and leader.next_sweep is not None and self.context.clock.now_ms() >= leader.next_sweep[0]
 
     async def _sweep(self, leader: TierLeader) -> None:
         if leader.next_sweep is None or not self._sweep_is_due(leader):
@@ -284,12 +321,15 @@ class Tiering:
         offset = await self.context.pins.deletable_below(leader.partition.group_id, leader.next_sweep[1])
         if await leader.sweep(offset):
             leader.next_sweep = None
+            self.context.troubles.clear(NOT_DELETED, _name(leader.partition))
 
     def _maybe_sweep_topics(self, now_ms: int) -> None:
         if self._topic_sweep.is_running() or not self.store.url:
             return
         if not self.context.controls():
             self._topic_sweep_ms = None
+            for kind in (FAILING, NOT_DELETED):
+                self.context.troubles.clear(kind)
             return
         image, before = self.context.image(), self._topics
         if image is not self._image:
@@ -312,15 +352,31 @@ class Tiering:
                 known |= {topic_id.hex() for topic_id in await context.pins.topics()}
             gone = [name for name in folders if name not in known and re.fullmatch("[0-9a-f]{32}", name)] if context.controls() else []
             self._gone_ms = {name: self._gone_ms.get(name, now_ms) for name in gone}
+            due = []
             for name, since_ms in self._gone_ms.items():
                 if now_ms >= since_ms + context.pins.grace_ms:
-                    await self._delete_topic(f"{root}/{name}")
+                    due.append(f"{root}/{name}")
                 else:
                     self._topic_sweep_ms = min(self._topic_sweep_ms or 0, since_ms + context.pins.grace_ms)
+            await self._delete_topics(due)
             context.troubles.clear(FAILING)
         except BucketError as error:
             self._topic_sweep_ms = context.clock.now_ms() + RETRY_MS
-            context.troubles.report(FAILING, str(error))
+            self._report_failing(error, str(error))
+
+    async def _delete_topics(self, topics: Sequence[str]) -> None:
+        """A topic that the store holds back does not keep the others."""
+        refusal = ""
+        for topic in topics:
+            try:
+                await self._delete_topic(topic)
+            except RefusedDeletion as error:
+                refusal = str(error)
+        if refusal:
+            self._topic_sweep_ms = min(self._topic_sweep_ms or 0, self.context.clock.now_ms() + self._limits.refused_deletion_ms)
+            self.context.troubles.report(NOT_DELETED, refusal)
+        else:
+            self.context.troubles.clear(NOT_DELETED)
 
     async def _delete_topic(self, topic: str) -> None:
         for partition in await self.store.folders(topic):

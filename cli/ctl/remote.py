@@ -48,6 +48,15 @@ def _backup_state(backup: Any) -> tuple[str, bool]:
     return "; ".join(filter(None, (saved, backup["problem"]))), backup["age_ms"] is None or bool(backup["problem"])
 
 
+def _other_prefixes(found: Any) -> list[str]:
+    """Nodes of 0.3.0 do not report them."""
+    urls = sorted({url for row in found["partitions"] for url in row.get("other_urls", ())})
+    if not found["url"]:
+        return [f"Also needed: {url} has tiered records" for url in urls]
+    advice = f"so neither the cluster nor its backup is whole without it. To end that, copy its folder topics/ to {found['url']}"
+    return [f"Also needed: {url} has older tiered records, {advice}" for url in urls]
+
+
 def _verify_backup(session: Session) -> tuple[int, list[str]]:
     size_bytes, errors, after = 0, list[str](), ""
     while True:
@@ -64,7 +73,13 @@ def status(session: Session, topic: Topic = "") -> Answer:
     found, errors = _state(session, topic)
     rows = [{**row, "note": row["error"] or row["paused"]} for row in found["partitions"]]
     backup, failing = _backup_state(found["backup"])
-    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *([] if topic else [f"Backup: {backup}"]), *table(rows, COLUMNS), *errors]
+    lines = [
+        f"Bucket: {found['url'] or 'none (remote.url)'}",
+        *([] if topic else [f"Backup: {backup}"]),
+        *_other_prefixes(found),
+        *table(rows, COLUMNS),
+        *errors,
+    ]
     return Answer(found, lines, Exit.FAILED if errors or (failing and not topic) or any(row["error"] for row in rows) else Exit.OK)
 
 

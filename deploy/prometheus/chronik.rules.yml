@@ -51,11 +51,11 @@ groups:
           summary: "Clients cannot use some partitions; `kraft-ctl partitions --problems` lists them"
           runbook: docs/operations/no-leader.md
       - alert: ChronikBucketFailing
-        expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck|remote_behind"}) > 0
+        expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck|remote_behind|remote_not_deleted"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Tiered records cannot be uploaded or read; see `kraft-ctl remote status`"
+          summary: "Tiered records cannot be uploaded, read or deleted; `kraft-ctl health` says why"
           runbook: docs/guides/tiered-storage.md
       - alert: ChronikBackupBehind
         expr: max(chronik_problems{code=~"backup_behind|backup_not_collected|remote_not_owner"}) > 0
@@ -76,7 +76,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Another cluster has the prefix in the bucket, so nothing is uploaded"
+          summary: "Another cluster has the prefix in the bucket, or its mount is lost, so nothing is uploaded"
           runbook: docs/operations/backup.md
       - alert: ChronikBackupBehind
         expr: max(chronik_problems{code="backup_behind"}) > 0

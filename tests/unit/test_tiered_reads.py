@@ -108,10 +108,11 @@ async def test_a_hanging_bucket_delays_one_read_and_is_no_error(monkeypatch):
     await tier.settle()
 
 
-async def test_a_missing_object_is_an_error_with_its_name_and_is_not_skipped():
+async def test_a_missing_object_is_an_error_with_its_name_and_is_not_skipped(monkeypatch):
+    monkeypatch.setattr(reads, "RETRY_MS", 1)
     tier = Tier(random.Random(1))
     name = sorted(tier.objects)[1]
-    del tier.objects[name]
+    whole = tier.objects.pop(name)
     for _ in range(4):
         last = (await tier.read(7, 1 << 20))[-1].entry
         await tier.settle()
@@ -119,6 +120,11 @@ async def test_a_missing_object_is_an_error_with_its_name_and_is_not_skipped():
     assert await tier.read(20) is ErrorCode.KAFKA_STORAGE_ERROR
     assert tier.troubles.shown() == {reads.UNREADABLE: [name]}
     await tier.settle()
+    await tier.read(7, 1)
+    assert tier.troubles.shown()
+    tier.objects[name] = whole
+    assert (await tier.read(20, 1))[0].entry.base_offset == 20
+    assert not tier.troubles.shown()
 
 
 def test_health_says_how_long_the_disk_lasts_without_uploads():
