@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.azurite import azurite  # noqa: F401
 from tests.integration.minio import minio  # noqa: F401
 from tests.shared_clusters import repaired_after_a_failure  # noqa: F401
 

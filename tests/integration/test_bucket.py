@@ -1,4 +1,4 @@
-"""The bucket layer on a directory and on a MinIO that the tests start on loopback."""
+"""The bucket layer on a directory, and on stores that the tests start on loopback: MinIO, Azurite and our own."""
 
 import os
 import random
@@ -10,16 +10,25 @@ from uuid import uuid4
 import pytest
 
 from broker.config import RemoteConfig
-from broker.remote.bucket import MissingObject, open_bucket, problems_of
+from broker.remote.bucket import DamagedObject, MissingBucket, MissingObject, open_bucket, problems_of
 from broker.remote.owner import KEPT, Owner, check_rights, read_owner, write_owner
 from tests.integration.minio import failure
+from tests.object_store import ObjectStore
 
 
-@pytest.fixture(params=["directory", "minio"])
+@pytest.fixture
+def own(monkeypatch):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    with ObjectStore() as store:
+        yield store.config()
+
+
+@pytest.fixture(params=["directory", "minio", "own", pytest.param("azurite", marks=pytest.mark.slow)])
 def bucket(request, tmp_path):
     if request.param == "directory":
         return open_bucket(RemoteConfig(url=f"file://{tmp_path}/a bucket"))
-    return open_bucket(replace(request.getfixturevalue("minio"), url=f"s3://test/{uuid4().hex}"))
+    config = request.getfixturevalue(request.param)
+    return open_bucket(replace(config, url=f"{config.url}/{uuid4().hex}"))
 
 
 def test_a_created_file_is_durable_before_it_is_listed(tmp_path, monkeypatch):
@@ -58,6 +67,28 @@ def test_one_of_four_racing_clusters_gets_the_prefix(bucket):
             assert (read_owner(bucket), winner.number) == (winner, number)
     assert len(bucket.list()) == KEPT
     assert write_owner(bucket, Owner(1, "late", "e", "e", "")) == winner
+
+
+def test_a_batch_of_deletions_passes_over_missing_objects(bucket):
+    for name in "bcd":
+        bucket.put(f"t/{name}", b"1")
+    assert [one.name for one in bucket.list("t", after="t/b")] == ["t/c", "t/d"]
+    bucket.delete(f"t/{name}" for name in "abxd")
+    assert [one.name for one in bucket.list()] == ["t/c"]
+
+
+def test_a_short_object_is_damaged(bucket):
+    bucket.put("a", b"123")
+    for start in (0, 3, 5):
+        with pytest.raises(DamagedObject):
+            bucket.get("a", start, 9)
+
+
+@pytest.mark.parametrize("store", ["minio", pytest.param("azurite", marks=pytest.mark.slow)])
+def test_a_missing_bucket_is_no_missing_object(request, store):
+    config = request.getfixturevalue(store)
+    with pytest.raises(MissingBucket):
+        open_bucket(replace(config, url=f"{config.url}-gone")).get("a")
 
 
 def test_check_leaves_nothing_behind(bucket):

@@ -8,7 +8,7 @@ import pytest
 from broker.config import RemoteConfig
 from broker.remote import bucket as bucket_module
 from broker.remote import clients
-from broker.remote.bucket import BucketError, DamagedObject, MissingBucket, MissingObject, Patience, TransientError, open_bucket
+from broker.remote.bucket import BucketError, MissingBucket, MissingObject, Patience, TransientError, open_bucket
 from broker.remote.causes import cause_of
 from broker.remote.owner import Owner, check_rights, read_owner, write_owner
 from tests.certificates import make_authority, make_certificate
@@ -117,12 +117,6 @@ def test_a_store_without_tls_is_told_from_one_that_is_away(store, no_retries):
 def test_an_unknown_text_is_passed_on():
     assert cause_of("Something new\n\nDebug source:\nInner") == cause_of("Something new")
     assert cause_of("Something new").reason == "Something new"
-
-
-def test_a_short_object_is_damaged_and_not_away(store, tmp_path):
-    for bucket in (open_bucket(store.config()), open_bucket(RemoteConfig(url=f"file://{tmp_path}"))):
-        bucket.put("a", b"123")
-        assert [error_of(bucket.get, "a", start, 9)[0] for start in (0, 3, 5)] == [DamagedObject] * 3
 
 
 def test_only_a_write_makes_a_directory(tmp_path):
