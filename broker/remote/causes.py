@@ -1,7 +1,7 @@
 """Turns the error texts of obstore into a cause, with advice. Pure.
 
-obstore has one exception type for most failures, and names the cause only in a dump of its Rust error. Tests pin each pattern against a real
-response. A text that matches none is passed on. A cause names no duration and no request id, so the same fault always reads the same.
+obstore has one exception type for most failures, and names the cause only in a dump of its Rust error. Tests provoke the faults that
+loopback allows. A text that matches none is passed on. A cause names no duration and no request id, so the same fault always reads the same.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ class Cause(NamedTuple):
 def cause_of(text: str) -> Cause:
     summary, _, dump = " ".join(text.split()).partition(" Debug source:")
     if re.search(r"/latest/api/token|/computeMetadata/|/metadata/identity/", summary):
-        return Cause("no keys are set, and the machine has no role; set the keys (profiles and single sign-on are not read)", transient=True)
+        return Cause(
+            "no keys are set, and the role of the machine is not available; if it has none, set keys (profiles are not read)", transient=True
+        )
     if "BareRedirect" in dump:
         return Cause("the bucket is in another region; set remote.region to the bucket's")
     if status := re.search(r"status code: (\d{3})", summary):
@@ -76,7 +78,9 @@ def _of_connection(summary: str, dump: str) -> Cause:
     if "InvalidContentType" in dump:
         return Cause(f"{store} does not speak TLS; check the port, or begin the endpoint with http://")
     if "BadScheme" in dump:
-        return Cause(f"{store} is to be reached without TLS, which is not allowed; begin the endpoint with https://")
+        return Cause(
+            f"{store} is to be reached without TLS, which is not allowed; begin the endpoint with https://, or remove the variable *_ALLOW_HTTP"
+        )
     if "dns error" in dump:
         return Cause(f"the name of {store} cannot be resolved", transient=True)
     if "TimedOut" in dump:

@@ -27,7 +27,8 @@ def make_client(config: RemoteConfig, checksums: bool = False) -> Any:
 
     url = urlsplit(config.url.rstrip("/"))
     options: dict[str, Any] = {"retry_config": _RETRIES}
-    if _is_plain(config):
+    decided_by_variable = not config.endpoint and any(name in os.environ for name in ("AWS_ALLOW_HTTP", "AZURE_ALLOW_HTTP"))
+    if _is_plain(config) and not decided_by_variable:
         options["client_options"] = {"allow_http": True}
     if url.scheme != "s3":
         return from_url(url.geturl(), **options)

@@ -8,7 +8,7 @@ import pytest
 from broker.config import RemoteConfig
 from broker.remote import bucket as bucket_module
 from broker.remote import clients
-from broker.remote.bucket import BucketError, MissingBucket, MissingObject, Patience, TransientError, open_bucket
+from broker.remote.bucket import BucketError, MissingBucket, MissingObject, Patience, RefusedDeletion, TransientError, open_bucket
 from broker.remote.causes import cause_of
 from broker.remote.owner import Owner, check_rights, read_owner, write_owner
 from tests.certificates import make_authority, make_certificate
@@ -67,7 +67,7 @@ def test_patience_outlasts_a_fault_that_passes(store, no_retries, call, status, 
 def test_nobody_waits_for_a_missing_right_or_bucket(store, call):
     store.fail(403, count=1)
     kind, text = error_of(call, open_bucket(store.config(), Patience(60, pytest.fail)))
-    assert kind is BucketError and "403 AccessDenied" in text
+    assert kind is (RefusedDeletion if call is CALLS["delete"] else BucketError) and "403 AccessDenied" in text
     kind, text = error_of(call, open_bucket(replace(store.config(), url="s3://gone/prefix"), Patience(60, pytest.fail)))
     assert kind is MissingBucket and "the bucket does not exist" in text
 
@@ -148,7 +148,7 @@ def test_a_refused_deletion_is_named_and_spares_only_its_object(store):
     store.objects = dict.fromkeys(("prefix/a", "prefix/held", "prefix/z"), b"")
     store.undeletable = "held"
     kind, text = error_of(open_bucket(store.config()).delete, ["a", "held", "z"])
-    assert kind is BucketError and "refuses prefix/held with AccessDenied" in text
+    assert kind is RefusedDeletion and "refuses prefix/held with AccessDenied" in text
     assert list(store.objects) == ["prefix/held"]
 
 
@@ -184,7 +184,7 @@ def test_another_region_is_demanded(store, redirects, advice):
     store.redirects = redirects
     for call in CALLS.values():
         kind, text = error_of(call, open_bucket(config))
-        assert kind is BucketError and text.endswith(advice)
+        assert kind is not TransientError and text.endswith(advice)
     check_rights(open_bucket(replace(config, region="eu-west-1")), "x")
 
 
@@ -209,6 +209,18 @@ def test_a_session_token_goes_with_its_own_key(store, monkeypatch):
     check_rights(open_bucket(RemoteConfig(url=store.config().url)), "x")
     check_rights(open_bucket(store.config()), "x")
     assert store.count(status=400) == 0
+
+
+def test_variables_for_the_connection_act(store, monkeypatch, no_retries):
+    config = replace(store.config(), endpoint="")
+    for name, value in {"ENDPOINT_URL_S3": store.endpoint, "ALLOW_HTTP": "false", "TIMEOUT": "10ms"}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    kind, text = error_of(open_bucket(config).list)
+    assert kind is BucketError and "without TLS, which is not allowed" in text
+    monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
+    store.delay_s = 5
+    kind, text = error_of(open_bucket(config).list)
+    assert kind is TransientError and "has not answered in time" in text
 
 
 @pytest.mark.parametrize("prefix", ["a/b/", "a%20b", "a b", "ä+~", "a%25b", ""])
