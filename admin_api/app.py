@@ -17,6 +17,7 @@ from starlette.exceptions import HTTPException
 from admin_api import models
 from admin_api.access import Gate
 from admin_api.answers import answer, error, lines
+from admin_api.backups import backup_routes
 from admin_api.changes import change_routes, state_routes
 from admin_api.console import console_routes
 from admin_api.diagnostics import diagnostic_routes
@@ -65,6 +66,7 @@ def create_app(
     app.include_router(mirror_routes(operations))
     app.include_router(upgrade_routes(operations))
     app.include_router(remote_routes(operations))
+    app.include_router(backup_routes(operations))
     app.include_router(login_routes(view))
     app.include_router(worker_routes(view, config))
     app.include_router(page_routes())

@@ -81,6 +81,10 @@ class RemoteStorage(Protocol):
 
     async def take_over(self) -> Json: ...
 
+    async def backups(self) -> Json: ...
+
+    async def back_up(self, timeout_ms: int) -> Json: ...
+
 
 class ClusterOperations(Protocol):
     """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""

@@ -350,6 +350,9 @@ class RemoteConfig:
     access_key: str = key(Kind.TEXT, "", "For s3://: the id of the key; unset: the AWS variables or the role of the machine.", secret=True)
     secret_key: str = key(Kind.TEXT, "", "For s3://: the secret of the key.", secret=True)
     backup_interval_ms: int = key(Kind.MS, 0, "Time between backups of the cluster to remote.url; 0: none.", name="remote.backup_interval")
+    backup_keep_ms: int = key(
+        Kind.MS, 86_400_000, 'How far back in time a restore can go, such as "7d". Needs backup_interval.', 1_000, name="remote.backup_keep"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,8 @@ MANIFESTS, DATA, PROGRESS = "backup/manifests/", "backup/data/", "backup/progres
 LABELS = "backup/labels/"
 _NUMBER_DIGITS = 12
 _T = TypeVar("_T")
+Row = tuple[int, int, int, int, int, bytes]
+"""An entry in a piece: term, index, kind, base offset, record count, payload."""
 
 
 class BackupError(Exception):
@@ -31,7 +33,7 @@ class Damaged(BackupError):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True):
-    """A part of an object: entries up to `index`, or the state after it. `level`: how often its entries were merged."""
+    """A part of an object: entries up to `index`, or the state after it. `level`: how often its entries were merged, or `settling.SETTLED`."""
 
     name: str
     position: int
@@ -193,8 +195,8 @@ def _seal(value: Manifest | Progress) -> bytes:
     return data + crc32c(data).to_bytes(4, "little")
 
 
-def encode_entries(entries: Iterable[Entry]) -> bytes:
-    return msgspec.msgpack.encode([(one.term, one.index, one.kind, one.base_offset, one.record_count, one.payload()) for one in entries])
+def rows_of(entries: Iterable[Entry]) -> list[Row]:
+    return [(one.term, one.index, one.kind, one.base_offset, one.record_count, one.payload()) for one in entries]
 
 
 class Archive:
@@ -203,7 +205,8 @@ class Archive:
     def __init__(self, bucket: Readable) -> None:
         self.bucket = bucket
 
-    def _numbered(self, prefix: str) -> list[tuple[int, str]]:
+    def numbered(self, prefix: str) -> list[tuple[int, str]]:
+        """The numbers and names of the objects in one folder, in ascending order."""
         found = ((one.name.removeprefix(prefix)[:_NUMBER_DIGITS], one.name) for one in self.bucket.list(prefix))
         return sorted((int(digits), name) for digits, name in found if digits.isdecimal())
 
@@ -216,12 +219,12 @@ class Archive:
 
     def newest(self) -> Manifest | None:
         """A damaged manifest is an error: an older one never takes its place unnoticed."""
-        manifests = self._numbered(MANIFESTS)
+        manifests = self.numbered(MANIFESTS)
         return self._unseal(manifests[-1][1], Manifest) if manifests else None
 
     def newest_first(self) -> Iterator[Manifest | Damaged]:
         """All manifests, or why they cannot be used."""
-        for _, name in reversed(self._numbered(MANIFESTS)):
+        for _, name in reversed(self.numbered(MANIFESTS)):
             try:
                 yield self._unseal(name, Manifest)
             except (Damaged, MissingObject) as error:
@@ -233,11 +236,11 @@ class Archive:
     def backups(self) -> list[Backup]:
         """The kept backups, oldest first. Takes two listings, and reads only manifests that have no label, such as those of 0.3.0."""
         labels: dict[int, list[Backup]] = {}
-        for _, name in self._numbered(LABELS):
+        for _, name in self.numbered(LABELS):
             if (labelled := Backup.parse(name)) is not None:
                 labels.setdefault(labelled.number, []).append(labelled)
         found: list[Backup] = []
-        for number, _ in self._numbered(MANIFESTS):
+        for number, _ in self.numbered(MANIFESTS):
             if len(labels.get(number, ())) == 1:  # a number has several if its manifest was deleted by hand, and written again
                 found += labels[number]
                 continue
@@ -269,22 +272,10 @@ class Archive:
 
     def progress(self) -> Progress | None:
         """Progress that cannot be read only costs its uploads."""
-        notes = self._numbered(PROGRESS)
+        notes = self.numbered(PROGRESS)
         with suppress(BackupError, MissingObject):
             return self._unseal(notes[-1][1], Progress) if notes else None
         return None
-
-    def garbage(self, oldest: Manifest) -> tuple[list[str], set[str]]:
-        """Return the backups before `oldest` and the orphans, in the order of their deletion, and the names of all data objects.
-
-        Later backups name only objects of `oldest` and those with higher numbers.
-        """
-        used, found = oldest.object_names(), self._numbered(DATA)
-        names = {name for _, name in found}
-        if not used <= names:
-            return [], names  # an older backup may be the only whole one
-        manifests = [name for number, name in self._numbered(MANIFESTS) + self._numbered(LABELS) if number < oldest.number]
-        return manifests + [name for number, name in found if number <= oldest.number and name not in used], names
 
     def read(self, piece: Piece) -> bytes:
         return read_part(self.bucket, piece.name, piece.position, piece.size_bytes, piece.crc)
@@ -301,7 +292,7 @@ class OwnedArchive(Archive):
     def publish(self, manifest: Manifest) -> None:
         """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
         created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
-        if not created or max(self._numbered(MANIFESTS), default=(0,))[0] != manifest.number:
+        if not created or max(self.numbered(MANIFESTS), default=(0,))[0] != manifest.number:
             raise BackupError("another node has made a newer backup")
         with suppress(BucketError):  # the next collection adds a label that is missing
             self.bucket.create(Backup.of(manifest).label, b"")
@@ -309,10 +300,11 @@ class OwnedArchive(Archive):
     def note_progress(self, progress: Progress, time_ms: int) -> None:
         name = f"{PROGRESS}{progress.number:0{_NUMBER_DIGITS}}-{time_ms:015}"
         self.bucket.create(name, _seal(progress))
-        self.bucket.delete(other for _, other in self._numbered(PROGRESS) if other < name)
+        with suppress(BucketError):  # a store may refuse deletions for weeks
+            self.bucket.delete(other for _, other in self.numbered(PROGRESS) if other < name)
 
     def drop_progress(self, up_to: int) -> None:
-        self.bucket.delete(name for number, name in self._numbered(PROGRESS) if number <= up_to)
+        self.bucket.delete(name for number, name in self.numbered(PROGRESS) if number <= up_to)
 
 
 def read_part(bucket: Readable, name: str, position: int, size_bytes: int, crc: int) -> bytes:
@@ -334,7 +326,7 @@ def read_entries(chain: Chain, read: Callable[[Piece], bytes]) -> Iterator[list[
     last, offset = (chain.start.index, chain.start.end_offset) if chain.start else (0, 0)
     for piece in chain.pieces:
         entries = []
-        rows = msgspec.msgpack.decode(read(piece), type=list[tuple[int, int, int, int, int, bytes]])
+        rows = msgspec.msgpack.decode(read(piece), type=list[Row])
         for term, index, kind, base_offset, count, payload in rows:
             if index <= last:
                 continue

@@ -2,16 +2,59 @@
 
 from __future__ import annotations
 
-from broker.backup.archive import Archive, BackupError
-from broker.remote.bucket import BucketError, Readable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import groupby
+
+from broker.backup.archive import Archive, Backup, BackupError, Damaged
+from broker.remote.bucket import BucketError, MissingObject, Readable
+from broker.remote.pins import Pinned
 
 
-def read_pins(bucket: Readable) -> dict[bytes, int]:
-    """Implements `ReadPins`: the newest backup pins each of its partitions from its log start on."""
-    try:
-        manifest = Archive(bucket).newest()
-    except BackupError as error:
-        raise BucketError(f"no tiered object is deleted, because {error}") from error
-    if manifest is None:
-        return {}
-    return {group: chain.log_start_offset for group, chain in manifest.chains.items()}
+class PinReader:
+    """Implements `ReadPins`: each kept backup pins its partitions from their log starts on. One per node; one call runs at a time.
+
+    Without `backs_up`, nobody collects the backups, so their pins end by themselves. They count from the start of the node at the earliest,
+    which may have restored an old backup. `keep_ms` holds for backups of 0.3.0.
+    """
+
+    def __init__(self, backs_up: bool, keep_ms: int, wall_time_ms: Callable[[], int]) -> None:
+        self._backs_up = backs_up
+        self._keep_ms = keep_ms
+        self._wall_time_ms = wall_time_ms
+        self._started_ms = wall_time_ms()
+        self._starts: dict[Backup, dict[bytes, int]] = {}  # of the tiered partitions of the older backups that were read
+
+    def read(self, bucket: Readable) -> Pinned:
+        archive = Archive(bucket)
+        backups = archive.backups()
+        if not backups or self._have_expired(backups):
+            return Pinned({}, self._backs_up)
+        try:
+            newest = archive.manifest(backups[-1].number)
+        except BackupError as error:
+            raise BucketError(f"no tiered object is deleted, because {error}") from error
+        # A partition that is not tiered yet may be so in the backup that is being uploaded.
+        offsets = {group: chain.log_start_offset for group, chain in newest.chains.items() if self._backs_up or chain.may_be_tiered}
+        # Log starts only rise within a history. So among backups with the same tiered partitions, the oldest pins most.
+        runs = groupby(backups[:-1], key=lambda one: (one.history, one.tiered))
+        self._starts = dict(found for _, run in runs if (found := self._oldest_starts(archive, run)))
+        for starts in self._starts.values():
+            for group, start in starts.items():
+                offsets[group] = min(start, offsets.get(group, start))
+        return Pinned(offsets, self._backs_up, frozenset(one.history for one in backups))
+
+    def _have_expired(self, backups: Sequence[Backup]) -> bool:
+        since_ms = max(backups[-1].time_ms, self._started_ms)
+        keep_ms = max(one.keep_ms or self._keep_ms for one in backups)
+        return not self._backs_up and self._wall_time_ms() >= since_ms + keep_ms
+
+    def _oldest_starts(self, archive: Archive, backups: Iterable[Backup]) -> tuple[Backup, dict[bytes, int]] | None:
+        """A backup that is damaged, or was collected just now, pins nothing."""
+        for backup in backups:
+            if backup in self._starts:
+                return backup, self._starts[backup]
+            with suppress(Damaged, MissingObject):
+                chains = archive.manifest(backup.number).chains
+                return backup, {group: chain.log_start_offset for group, chain in chains.items() if chain.may_be_tiered}
+        return None

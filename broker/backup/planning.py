@@ -59,9 +59,19 @@ class Plan:
 
 
 def plan_round(
-    last: Manifest | None, progress: Progress, unusable: Set[str], cut: ClusterCut, metadata: bytes, node_settings: NodeSettings | None = None
+    last: Manifest | None,
+    progress: Progress,
+    unusable: Set[str],
+    cut: ClusterCut,
+    metadata: bytes,
+    node_settings: NodeSettings | None = None,
+    *,
+    settles: bool = False,
 ) -> Plan:
-    """`progress` has the number and the history of the next manifest. `unusable`: objects that are missing or damaged."""
+    """`progress` has the number and the history of the next manifest. `unusable`: objects that are missing or damaged.
+
+    `settles`: the leaders get all chains, also those without new entries (`broker.backup.settling`).
+    """
     saved = last.chains if last is not None and last.history == progress.history else {}
     # A partition without a leader cannot be uploaded again, so it keeps even a chain with unusable objects.
     leaderless = {group: saved[group] for group in cut.missing if group in saved}
@@ -75,23 +85,23 @@ def plan_round(
     unchanged: Chains = {}
     for group, end in cut.ends.items():
         chain = continued.get(group, Chain())
-        if _needs_upload(chain, end, begun=group in begun):
+        if _needs_upload(chain, end, settles or group in begun):
             uploads.setdefault(end.broker, {})[group] = chain
         else:
             unchanged[group] = chain
 
     has_other_settings = last is not None and last.node_settings != node_settings
-    publishes = bool(uploads) or bool(repaired) or has_other_settings or not _describes(last, progress.history, metadata, cut, stale)
+    publishes = settles or bool(uploads) or bool(repaired) or has_other_settings or not _describes(last, progress.history, metadata, cut, stale)
     return Plan(
         cut, metadata, publishes, Progress(progress.number, progress.history, begun), uploads, unchanged, carried, stale, repaired, node_settings
     )
 
 
-def _needs_upload(chain: Chain, end: End, begun: bool) -> bool:
+def _needs_upload(chain: Chain, end: End, anyway: bool) -> bool:
     if not end.last_index:
         return False  # an empty log, or a transaction coordinator, whose state is not saved
-    if begun:
-        return True  # even if it reaches the cut: its leader must check that nothing has overtaken it
+    if anyway:
+        return True  # even if it reaches the cut: its leader settles it, or must check that nothing has overtaken it
     ends_at_cut = chain.term == end.term and chain.index == end.last_index
     return not ends_at_cut
 

@@ -7,7 +7,6 @@ Uploads that end in no manifest are kept as progress, in memory and in the bucke
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Collection, Set
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,9 +16,12 @@ import msgspec
 
 from broker.backup.archive import Archive, BackupError, Chain, Manifest, NodeSettings, OwnedArchive, Progress
 from broker.backup.cutting import ClusterCut, cut_cluster
+from broker.backup.keeping import period_ms
 from broker.backup.planning import Plan, may_go_on_without, plan_round
+from broker.backup.saving import Upkeep
 from broker.backup.source import Request, Response, Step, place_of
 from broker.backup.verifying import Verified, Verifier
+from broker.config import RemoteConfig
 from broker.metadata.builder import image_records
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.prefixes import origin_of, read_only_prefixes
@@ -27,12 +29,19 @@ from broker.metadata.records import encode_records
 from broker.remote.bucket import BucketError, MissingObject
 from broker.remote.store import Store
 
-log = logging.getLogger("chronik_cluster")
-
 CUT_TIMEOUT_MS = 5_000
 CUT_ATTEMPTS = 3
 AGAIN_S = 0.3
 CHAINS_PER_STEP = 5_000
+SMALL_PIECES_MAX = 200_000
+"""In a manifest. With many partitions, settled pieces are merged sooner, but not before a partition has `SMALL_PIECES_MIN`."""
+SMALL_PIECES_MIN = 16
+
+
+def history_of(image: MetadataImage, url: str) -> str:
+    """Chains are continued only within one history. A forced recovery changes the cluster's id, and a takeover the claim."""
+    claim = image.prefixes.get(url)
+    return f"{image.cluster_id}/{claim.history if claim else ''}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +55,13 @@ class RoundContext:
     wall_time_ms: Callable[[], int]
     new_id: Callable[[], bytes]
     node_settings: Callable[[MetadataImage], NodeSettings | None] = lambda _: None
+    keep_ms: int = RemoteConfig().backup_keep_ms
 
 
 class Rounds:
     """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated.
 
-    `stale`: the names of the partitions that the newest backup has in an older state.
+    `stale`: the names of the partitions that the newest backup has in an older state. `settled_count`: the settled backups that it has made.
     """
 
     def __init__(self, context: RoundContext) -> None:
@@ -67,18 +77,21 @@ class Rounds:
         self._unnoted = self._noted = False  # there is progress that the bucket lacks; the bucket has some
         self._noted_ms = 0
         self._metadata = -1, b""
-        self._oldest: tuple[int, Manifest] | None = None
-        self._collected = 0
+        self._period_ms = period_ms(context.keep_ms, self._limits)
+        self.settled_count = 0
         self.unusable: set[str] = set()  # objects of `last` that are missing or damaged
         self._verifier = Verifier(context.store)
 
-    async def run(self) -> None:
-        """Save everything that is committed now. Makes no request to the bucket if nothing has changed. Raises BackupError and BucketError."""
+    async def run(self, requested: bool = False) -> None:
+        """Save everything that is committed now. Raises BackupError and BucketError.
+
+        If nothing has changed, it makes no request to the bucket, unless this round is `requested` or the first of its period.
+        """
         try:
             if not self._loaded:
-                await self._load()
+                await self.load()
             self._noted_ms = self._context.wall_time_ms()
-            while not await self._attempt():  # noqa: ASYNC110 - a pause between attempts
+            while not await self._attempt(requested):  # noqa: ASYNC110 - a pause between attempts
                 await asyncio.sleep(AGAIN_S)
         except (BackupError, BucketError):
             self._loaded = False  # another node may have published since
@@ -92,22 +105,6 @@ class Rounds:
         if held:
             await self._ask_all(b"", "end")
 
-    async def collect(self) -> None:
-        """Call this after `run`. Deletes older backups and orphans, and notices objects that are gone."""
-        last, now_ms = self.last, self._context.wall_time_ms()
-        if last is None:
-            return
-        if self._oldest is None and last.number > self._collected:
-            self._oldest = (now_ms, last)
-        if self._oldest is not None and now_ms >= self._oldest[0] + self._limits.kept_ms:
-            oldest = self._oldest[1]
-            unneeded, found = await self._store.read(lambda bucket: Archive(bucket).garbage(oldest))
-            if missing := last.object_names() - found:
-                log.error("%s and %d more objects of the backup are gone; their partitions are uploaded again", min(missing), len(missing) - 1)
-                self.unusable |= missing
-            await self._store.delete(unneeded)
-            self._collected, self._oldest = oldest.number, None
-
     async def verify(self, after: str) -> Verified:
         """Check the next objects of the newest backup. The next backup replaces those that are unusable."""
         if self.last is None:
@@ -117,18 +114,18 @@ class Rounds:
         return found
 
     def _history(self) -> str:
-        """Chains are continued only within one history. A forced recovery changes the cluster's id."""
-        image = self._context.image()
-        claim = image.prefixes.get(self._store.url)
-        return f"{image.cluster_id}/{claim.history if claim else ''}"
+        return history_of(self._context.image(), self._store.url)
 
-    async def _load(self) -> None:
-        await self._store.check_owner(fresh=False)
+    def own_last(self) -> Manifest | None:
+        """The newest backup, if it is of this cluster's history. Raises BackupError unless this node is the controller."""
+        return self.last if self.last is not None and self.last.history == self._history() else None
+
+    async def load(self) -> None:
+        """Read the newest backup from the bucket. Never call it during `run`."""
+        await self._store.check_owner(fresh=True)
         last, noted = await self._store.read(lambda bucket: (Archive(bucket).newest(), Archive(bucket).progress()))
         if last is not None and last.origin != origin_of(self._context.image()):
             raise BackupError(f"remote.url has the backup of cluster {last.origin}; give this cluster another prefix")
-        if (last.number if last else 0) < (self.last.number if self.last else 0):
-            self._oldest, self._collected = None, 0  # the prefix was emptied
         if last != self.last:
             self.complete_ms = min([last.time_ms, *last.stale.values()]) if last is not None and last.history == self._history() else 0
         self.last, self._loaded, self._noted = last, True, noted is not None
@@ -142,30 +139,41 @@ class Rounds:
     def _is_current(self, progress: Progress) -> bool:
         return progress.number == self._next_number() and progress.history == self._history()
 
-    async def _attempt(self) -> bool:
+    async def _attempt(self, requested: bool) -> bool:
         """Cut, plan, upload and publish. Return False if a later cut is needed."""
         if not self._is_current(self._progress):
             self._progress = Progress(self._next_number(), self._history(), {})
         attempt, time_ms, cut = await self._cut()
-        plan = plan_round(self.last, self._progress, self.unusable, cut, self._encode(cut.image), self._context.node_settings(cut.image))
+        last = self.own_last()
+        settles = last is None or last.time_ms // self._period_ms != time_ms // self._period_ms
+        node_settings = self._context.node_settings(cut.image)
+        plan = plan_round(self.last, self._progress, self.unusable, cut, self._encode(cut.image), node_settings, settles=settles)
         self._progress = plan.progress
-        if plan.publishes:
-            overtaken = await self._upload(plan, attempt, time_ms)
+        has_other_keep = last is not None and last.keep_ms != self._context.keep_ms
+        if plan.publishes or requested or has_other_keep:
+            overtaken = await self._upload(plan, attempt, time_ms, self._upkeep(cut, settles))
             await self._store.check_owner(fresh=True)
             obstacle = overtaken or self._outdated(plan, time_ms)
             if obstacle:
                 self.obstacle = obstacle
                 return False
-            await self._publish(plan.manifest(origin_of(self._context.image()), time_ms))
+            manifest = plan.manifest(origin_of(self._context.image()), time_ms)
+            history_ms = last.history_ms if last is not None and last.history_ms else time_ms
+            await self._publish(msgspec.structs.replace(manifest, keep_ms=self._context.keep_ms, history_ms=history_ms, requested=requested))
+            self.settled_count += settles
             self.unusable -= plan.repaired
         self.stale = list(cut.missing.values())
         if not plan.stale:
             self.complete_ms = time_ms
         return True
 
-    async def _upload(self, plan: Plan, attempt: bytes, time_ms: int) -> str:
+    def _upkeep(self, cut: ClusterCut, settles: bool) -> Upkeep:
+        share = max(SMALL_PIECES_MAX // max(len(cut.ends), 1), SMALL_PIECES_MIN)
+        return Upkeep(settles, self._context.keep_ms, min(share, self._limits.small_pieces_max))
+
+    async def _upload(self, plan: Plan, attempt: bytes, time_ms: int, upkeep: Upkeep) -> str:
         """Let all brokers upload side by side. A failure waits for the others, whose progress is kept. Returns why a later cut is needed, or ""."""
-        request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), plan.progress.number, time_ms, self.complete_ms)
+        request = Request(attempt, place_of(self._store), "save", bool(self.obstacle), plan.progress.number, time_ms, self.complete_ms, upkeep=upkeep)
         saves = [self._save(request, broker, dict(chains)) for broker, chains in plan.uploads.items()]
         overtaken = ""
         for result in await asyncio.gather(*saves, return_exceptions=True):
@@ -184,7 +192,7 @@ class Rounds:
         """Return why a plan must not be published any more, or "". Until then, no pin keeps the objects of a deleted topic."""
         if plan.progress.history != self._history():
             return "the prefix was taken over during the backup"
-        took_long = self._context.wall_time_ms() > time_ms + self._limits.kept_ms
+        took_long = self._context.wall_time_ms() > time_ms + self._period_ms
         if took_long and plan.cut.image.topics_by_id.keys() - self._context.image().topics_by_id.keys():
             return "topics were deleted during the backup"
         return ""

@@ -6,15 +6,18 @@ A chain is a valid beginning of its log after every piece, so an interrupted upl
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 
 import msgspec
 from crc32c import crc32c
 from msgspec.structs import replace
 
-from broker.backup.archive import BackupError, Chain, Piece, Start, data_name, encode_entries
+from broker.backup.archive import Archive, BackupError, Chain, Damaged, Piece, Row, Start, data_name, rows_of
+from broker.backup.settling import SETTLED, is_shared, merges, shared_tail, size_of
 from broker.partition.partition import Partition
 from broker.remote.limits import BackupLimits
 from broker.remote.requests import TRANSFERS
@@ -22,8 +25,9 @@ from broker.remote.store import Store
 from wal.api import GroupLog, ReadJob, StartState
 
 MERGED = 8
-"""So many small pieces of one level are uploaded again as one. The manifest then grows with the data, not with time."""
+"""So many small pieces of one level are uploaded again as one, so that a short interval does not fill the manifest."""
 UPLOADS_MAX = 4
+SMALL_UPLOADS_MAX = 16
 UPLOAD_RETRIES = 1
 """A second try is cheaper than a new step, and than the new cut that comes with it."""
 
@@ -87,13 +91,38 @@ class Cut:
         if error := await asyncio.shield(done):
             raise BackupError(f"{self.name} cannot be read: {error}")
 
+    async def read_rows(self, after: int, index: int, size_bytes: int) -> list[Row]:
+        """The entries that follow entry `after`, at least up to `index` if the log still has them. `size_bytes`: their expected size."""
+        log = self.partition.group.log
+        rows: list[Row] = []
+        while log.first_index <= after + 1 <= index:
+            job = log.read_job(after + 1, size_bytes)
+            await self.read(job)
+            if not job.entries:
+                break
+            rows += rows_of(job.entries)
+            after = job.entries[-1].index
+        return rows
+
+
+class Upkeep(msgspec.Struct, frozen=True):
+    """What a round does besides adding entries. The defaults hold under a controller of 0.3.0, which drops the ages of chains.
+
+    `settles`: see `broker.backup.settling`. `keep_ms`: a large chain is begun again at this age if compaction has erased some of its records.
+    """
+
+    settles: bool = False
+    keep_ms: int = 0
+    small_pieces_max: int = 0
+
 
 class Saver:
     """One step of a node's uploads. Its chains are valid after `flush`. `time_ms`: of the cut. `complete_ms`: of the newest whole backup."""
 
-    def __init__(self, store: Store, new_id: Callable[[], bytes], number: int, time_ms: int, complete_ms: int) -> None:
+    def __init__(self, store: Store, new_id: Callable[[], bytes], number: int, time_ms: int, complete_ms: int, upkeep: Upkeep) -> None:
         self._store, self._new_id, self._number = store, new_id, number
         self._time_ms, self._complete_ms = time_ms, complete_ms
+        self._upkeep = upkeep
         self._limits = store.limits.backup
         self._name = data_name(number, new_id())
         self._shared = bytearray()
@@ -118,7 +147,8 @@ class Saver:
             if not task.cancelled():
                 task.exception()  # only the first failure of a step is reported
 
-        while len(self._uploads) >= (1 if self._store.memory.short else UPLOADS_MAX):
+        uploads_max = SMALL_UPLOADS_MAX if len(data) < self._limits.shared_bytes else UPLOADS_MAX
+        while len(self._uploads) >= (1 if self._store.memory.short else uploads_max):
             await self._uploads.popleft()
         account.add(len(data))
         self.last_name = name
@@ -132,8 +162,9 @@ class Saver:
 
     async def _piece(self, data: bytes, index: int, end_offset: int, level: int = 0) -> Piece:
         self.size_bytes += len(data)
-        if len(data) >= self._limits.shared_bytes:
+        if len(data) >= self._limits.shared_bytes or self._upkeep.settles or level == SETTLED:
             name, position = data_name(self._number, self._new_id()), 0
+            level = SETTLED
             await self._put(name, data)
         else:
             name, position = self._name, len(self._shared)
@@ -146,7 +177,10 @@ class Saver:
         tiered = cut.partition.tier.end_offset > 0
         epochs = tuple(one for one in cut.partition.epochs() if one[1] <= state.next_offset) if tiered else ()
         start = await self._piece(msgspec.msgpack.encode(Start(state, epochs)), state.index, state.next_offset)
-        chain = replace(chain, start=start, pieces=tuple(piece for piece in chain.pieces if piece.index > state.index))
+        pieces = [piece for piece in chain.pieces if piece.index > state.index]
+        if pieces and all(piece.index != state.index for piece in chain.pieces):
+            pieces[0] = replace(pieces[0], level=0)  # it has deleted entries, so the next settled backup uploads it again
+        chain = replace(chain, start=start, pieces=tuple(pieces))
         return chain if chain.pieces else replace(chain, index=state.index, term=state.term)
 
     async def _maybe_move_start(self, chain: Chain, cut: Cut) -> Chain:
@@ -163,12 +197,41 @@ class Saver:
     async def extend(self, chain: Chain, cut: Cut) -> Chain:
         """Upload until the chain has reached the cut, or this step is full. The result then has a `reader_term`."""
         if cut.state is not None:
-            return await self._begin_with(Chain(), cut.state, cut)
+            return await self._save_state(chain, cut.state, cut)
+        try:
+            return await self._extend(chain, cut)
+        except Damaged:  # a piece that was to be settled is neither in the log nor in the bucket
+            cut.first_offset = -1
+            return await self._extend(Chain(), cut)
+
+    async def _save_state(self, chain: Chain, state: StartState, cut: Cut) -> Chain:
+        is_current = (chain.index, chain.term) == (state.index, state.term)
+        if is_current and chain.start is not None and chain.start.level == SETTLED:
+            return chain
+        return await self._begin_with(Chain(spans=()), state, cut)
+
+    def _continued(self, chain: Chain, cut: Cut) -> tuple[Chain, int]:
+        """The part of `chain` to which the upload adds, and the level of the next piece."""
+        log = cut.partition.group.log
+        missed_ms = self._time_ms - max(chain.read_ms, self._complete_ms)
+        if not continues(chain, cut, missed_ms, self._limits) or self._is_due_for_erasure(chain, log):
+            return Chain(read_ms=self._time_ms, begun_ms=self._time_ms, compacted_offset=_compacted_offset(log)), 0
+        if self._upkeep.settles:
+            return chain, 0
+        return _without_merged(chain, log, self._limits.piece_bytes)
+
+    def _is_due_for_erasure(self, chain: Chain, log: GroupLog) -> bool:
+        """Kept backups hold each upload of a log, so a large one waits until the upload before it is about to expire."""
+        upkeep = self._upkeep
+        if not upkeep.keep_ms or _compacted_offset(log) <= chain.compacted_offset:
+            return False
+        is_old = self._time_ms - chain.begun_ms >= upkeep.keep_ms
+        return log.size_bytes < self._limits.shared_bytes or (upkeep.settles and is_old)
+
+    async def _extend(self, chain: Chain, cut: Cut) -> Chain:
         log, level = cut.partition.group.log, 0
         if cut.first_offset < 0:
-            if not continues(chain, cut, self._time_ms - max(chain.read_ms, self._complete_ms), self._limits):
-                chain = Chain(read_ms=self._time_ms)
-            chain, level = _without_merged(chain, log, self._limits.piece_bytes)
+            chain, level = self._continued(chain, cut)
             cut.first_offset = chain.end_offset
         chain = await self._maybe_move_start(chain, cut)
         while chain.index < cut.index:
@@ -183,12 +246,66 @@ class Saver:
             await cut.read(job)
             entries = [entry for entry in job.entries if entry.index - entry.merged <= cut.index]
             if entries and entries[0].index - entries[0].merged <= chain.index + 1:
-                end = entries[-1]
-                piece = await self._piece(encode_entries(entries), end.index, end.base_offset + end.record_count, level)
-                chain = replace(chain, index=end.index, term=end.term, pieces=(*chain.pieces, piece))
+                chain = await self._append(chain, cut, rows_of(entries), level)
+                if chain.pieces[-1].level == SETTLED:
+                    level = SETTLED  # the small rest of a large upload would have to be uploaded twice
             elif log.first_index <= chain.index + 1:
                 raise BackupError(f"entry {chain.index + 1} of {cut.name} cannot be read")
-        return replace(chain, log_start_offset=cut.log_start_offset, read_ms=self._time_ms, reader_term=0)
+        if self._upkeep.settles:
+            for positions in reversed(merges(chain, self._upkeep.small_pieces_max, self._limits)):
+                if self.full:
+                    return replace(chain, reader_term=cut.term)
+                chain = await self._replace(chain, positions, await self._saved_rows(chain, positions, cut), SETTLED)
+            chain = await self._settle_start(chain)
+        spans = tuple(span for span in cut.partition.tier.spans if span.end_offset > cut.log_start_offset)
+        return replace(chain, log_start_offset=cut.log_start_offset, read_ms=self._time_ms, reader_term=0, spans=spans)
+
+    async def _append(self, chain: Chain, cut: Cut, rows: list[Row], level: int) -> Chain:
+        """A settled backup joins the new entries with the shared pieces before them."""
+        first = end = len(chain.pieces)
+        if self._upkeep.settles:
+            new_bytes = sum(map(len, map(itemgetter(5), rows)))
+            first = shared_tail(chain, self._limits.piece_bytes - new_bytes, self._limits)
+        positions = range(first, end)
+        saved = await self._saved_rows(chain, positions, cut) if positions else []
+        term, index, *_ = rows[-1]
+        return replace(await self._replace(chain, positions, saved + rows, level), index=index, term=term)
+
+    async def _replace(self, chain: Chain, positions: range, rows: Sequence[Row], level: int) -> Chain:
+        """Upload `rows` as the piece that takes the place of those at `positions`."""
+        _, index, _, base_offset, record_count, _ = rows[-1]
+        piece = await self._piece(msgspec.msgpack.encode(rows), index, base_offset + record_count, level)
+        return replace(chain, pieces=(*chain.pieces[: positions.start], piece, *chain.pieces[positions.stop :]))
+
+    async def _settle_start(self, chain: Chain) -> Chain:
+        start = chain.start
+        if start is None or not is_shared(start, self._limits):
+            return chain
+        return replace(chain, start=await self._piece(await self._download(start), start.index, start.end_offset))
+
+    async def _saved_rows(self, chain: Chain, positions: range, cut: Cut) -> list[Row]:
+        """The entries of some pieces, without those before the chain's start. Raises Damaged.
+
+        A piece comes from the log if that still has the very same bytes, and else from the bucket.
+        """
+        start_index = chain.start.index if chain.start else 0
+        after = chain.pieces[positions.start - 1].index if positions.start else start_index
+        pieces = chain.pieces[positions.start : positions.stop]
+        logged = await cut.read_rows(after, pieces[-1].index, size_of(pieces))
+        rows: list[Row] = []
+        first = 0
+        for piece in pieces:
+            end = bisect_right(logged, piece.index, key=itemgetter(1))
+            some = logged[first:end]
+            first = end
+            data = msgspec.msgpack.encode(some)
+            if len(data) != piece.size_bytes or crc32c(data) != piece.crc:
+                some = msgspec.msgpack.decode(await self._download(piece), type=list[Row])
+            rows += some
+        return rows[bisect_right(rows, start_index, key=itemgetter(1)) :]
+
+    async def _download(self, piece: Piece) -> bytes:
+        return await self._store.read(lambda bucket: Archive(bucket).read(piece))
 
 
 def _compacted_offset(log: GroupLog) -> int:
@@ -203,7 +320,7 @@ def continues(chain: Chain, cut: Cut, age_ms: int, limits: BackupLimits) -> bool
     if chain.start is not None and chain.start.end_offset > cut.needless_offset:
         return False  # the topic is no longer tiered
     compacted = _compacted_offset(log)
-    if compacted and _size(chain.pieces) > 2 * log.size_bytes + limits.shared_bytes:
+    if compacted and size_of(chain.pieces) > 2 * log.size_bytes + limits.shared_bytes:
         return False
     # As for a consumer, a tombstone after the chain's end is safe for delete.retention.ms. A new leader may have received a compacted log.
     new_leader = config.compacted and (chain.reader_term or chain.term) != cut.term and cut.partition.high_watermark > chain.end_offset
@@ -218,12 +335,8 @@ def _without_merged(chain: Chain, log: GroupLog, piece_bytes: int) -> tuple[Chai
     compacted = _compacted_offset(log) if len(pieces) >= MERGED else 0
     while len(pieces) >= MERGED and pieces[-MERGED].end_offset >= compacted and log.term(pieces[-MERGED].index) is not None:
         tail = pieces[1 - MERGED :]
-        if any(piece.level != level for piece in tail) or _size(tail) > piece_bytes:
+        if any(piece.level != level for piece in tail) or size_of(tail) > piece_bytes:
             break
         del pieces[1 - MERGED :]
         level += 1
     return (replace(chain, index=pieces[-1].index, term=log.term(pieces[-1].index) or 0, pieces=tuple(pieces)) if level else chain), level
-
-
-def _size(pieces: tuple[Piece, ...] | list[Piece]) -> int:
-    return sum(piece.size_bytes for piece in pieces)

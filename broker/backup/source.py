@@ -10,7 +10,7 @@ import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Chain
-from broker.backup.saving import Cut, Overtaken, Saver
+from broker.backup.saving import Cut, Overtaken, Saver, Upkeep
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.transactions.service import TransactionService
 from broker.partition.partition import Partition
@@ -56,6 +56,7 @@ class Request(msgspec.Struct, frozen=True):
     time_ms: int = 0
     complete_ms: int = 0
     chains: dict[bytes, Chain] = {}
+    upkeep: Upkeep = Upkeep()
 
 
 class Response(msgspec.Struct):
@@ -152,7 +153,8 @@ class Source:
 
     async def _save(self, request: Request, cuts: dict[bytes, Cut]) -> Response:
         """A partition that fails does not cost the progress of the others."""
-        saver, response = Saver(self._store, self._new_id, request.number, request.time_ms, request.complete_ms), Response()
+        saver = Saver(self._store, self._new_id, request.number, request.time_ms, request.complete_ms, request.upkeep)
+        response = Response()
         self._saving += 1
         self._update_pin()
         try:

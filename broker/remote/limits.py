@@ -38,7 +38,18 @@ class BackupLimits:
     leaderless_ms: int = 30_000
     """A backup waits this long for a partition without a leader, so that an election tears no transaction."""
     kept_ms: int = 3_600_000
-    """A backup stays whole for this long after the next one, for restores that are reading it."""
+    """A backup stays whole for this long after the next one, for restores that are reading it. The first in each such period is settled."""
+    hourly_ms: int = 2 * 86_400_000
+    """Settled backups stay for this long. After that, only the first of each day does."""
+    day_ms: int = 86_400_000
+    small_pieces_max: int = 256
+    """So many small pieces in a row are merged although they are settled."""
+    probe_ms: int = 60_000
+    """Time between two looks for the newest manifest."""
+    check_ms: int = 3_600_000
+    """Time between two checks of the objects."""
+    check_pause_ms: int = 200
+    """Time between two requests for tiered objects in such a check."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +60,8 @@ class RemoteLimits:
     """A node uploads for this long after it has found that its cluster owns the prefix."""
     pins_fresh_ms: int = 60_000
     """The pins are read again when they are this old."""
-    pins_grace_ms: int = 86_400_000
-    """Older backups and rehearsals may point to deleted records for this long, plus one interval of the backup."""
+    pins_grace_ms: int = 3_600_000
+    """A backup that is not published yet may point to a deleted topic for this long, plus one interval of the backup."""
 
 
 DEFAULT_LIMITS = RemoteLimits()

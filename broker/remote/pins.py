@@ -8,26 +8,41 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from broker.remote.bucket import Readable
 from broker.remote.store import Store
 from raft.api import Clock
 
-ReadPins = Callable[[Readable], Mapping[bytes, int]]
-"""Returns the first pinned offset of each partition, by its group id. Blocks, and raises BucketError."""
+
+class Pinned(NamedTuple):
+    """`offsets`: the first pinned one of each partition, by its group id. `growing`: further backups are made. `histories`: of the backups."""
+
+    offsets: Mapping[bytes, int]
+    growing: bool = True
+    histories: frozenset[int] = frozenset()
+
+
+ReadPins = Callable[[Readable], Pinned]
+"""Blocks, and raises BucketError."""
+NOTHING = Pinned({}, growing=False)
 
 
 class Pins:
-    """One per node. `read` is None in a cluster without backups. `grace_ms`: how long deleted records keep their objects even without a pin."""
+    """One per node. `read` is None without a bucket. `grace_ms`: how long deleted records keep their objects even without a pin.
 
-    def __init__(self, store: Store, clock: Clock, read: ReadPins | None = None, grace_ms: int = 0) -> None:
+    `history` returns that of this cluster, in the form of `Pinned.histories`.
+    """
+
+    def __init__(self, store: Store, clock: Clock, read: ReadPins | None = None, grace_ms: int = 0, history: Callable[[], int] = int) -> None:
         self._store = store
         self._clock = clock
         self._read = read
+        self._history = history
         self.grace_ms = grace_ms
         self._logs_until_ms = 0
         self._lock = asyncio.Lock()
-        self._offsets: Mapping[bytes, int] = {}
+        self._pinned = NOTHING
         self._fresh_until_ms = 0
 
     def pin_logs(self, duration_ms: int) -> None:
@@ -44,22 +59,27 @@ class Pins:
 
     async def deletable_below(self, group: bytes, offset: int) -> int:
         """The highest offset up to `offset` below which no object of the partition is pinned. Raises BucketError."""
-        if self._read is None:
-            return offset
-        pinned = await self._load(self._read)
-        return min(offset, pinned.get(group, 0))  # a partition that is in no backup yet may be in one that is being uploaded
+        pinned = await self._load()
+        unknown = 0 if pinned.growing else offset  # a partition that is in no backup yet may be in one that is being uploaded
+        return min(offset, pinned.offsets.get(group, unknown))
 
     async def topics(self) -> set[bytes]:
         """The ids of the topics that have pinned objects. Raises BucketError."""
-        if self._read is None:
-            return set()
-        return {group[:16] for group in await self._load(self._read)}
+        pinned = await self._load()
+        return {group[:16] for group in pinned.offsets}
 
-    async def _load(self, read: ReadPins) -> Mapping[bytes, int]:
+    async def spares_orphans(self) -> bool:
+        """Whether a backup from before a takeover is kept. It may point to other objects for the same offsets. Raises BucketError."""
+        pinned = await self._load()
+        return not pinned.histories <= {self._history()}
+
+    async def _load(self) -> Pinned:
         """Outdated offsets are safe, because later backups only raise them."""
+        if self._read is None:
+            return NOTHING
         async with self._lock:
             now_ms = self._clock.now_ms()
             if now_ms >= self._fresh_until_ms:
-                self._offsets = await self._store.read(read)
+                self._pinned = await self._store.read(self._read)
                 self._fresh_until_ms = now_ms + self._store.limits.pins_fresh_ms
-        return self._offsets
+        return self._pinned

@@ -287,7 +287,8 @@ class Tiering:
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
         await leader.upload(end, self.context.wall_time_ms())
         leader.may_have_orphans = orphans
-        if orphans and self._may_delete(leader) and (partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder):
+        is_due = partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder
+        if orphans and is_due and self._may_delete(leader) and not await self.context.pins.spares_orphans():
             await leader.delete_orphans()
 
     def _expiry_is_due(self, leader: TierLeader) -> bool:
@@ -319,7 +320,11 @@ class Tiering:
         if leader.next_sweep is None or not self._sweep_is_due(leader):
             return
         offset = await self.context.pins.deletable_below(leader.partition.group_id, leader.next_sweep[1])
-        if await leader.sweep(offset):
+        is_all_pinned = offset < leader.next_sweep[1] and offset <= leader.partition.tier.swept_offset
+        if is_all_pinned:
+            pause_ms = max(self.context.pins.grace_ms, self.store.limits.pins_fresh_ms)
+            leader.next_sweep = self.context.clock.now_ms() + pause_ms, leader.next_sweep[1]
+        elif await leader.sweep(offset):
             leader.next_sweep = None
             self.context.troubles.clear(NOT_DELETED, _name(leader.partition))
 

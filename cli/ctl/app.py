@@ -10,6 +10,7 @@ import typer
 
 from cli.ctl import (
     acl,
+    backup,
     bench,
     cluster,
     config,
@@ -61,6 +62,7 @@ app.add_typer(schema.app, name="schema")
 app.add_typer(mirror.app, name="mirror")
 app.add_typer(upgrade.app, name="upgrade")
 app.add_typer(remote.app, name="remote")
+app.add_typer(backup.app, name="backup")
 
 
 data.add_to(app)

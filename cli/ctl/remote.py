@@ -44,7 +44,10 @@ def _backup_state(backup: Any) -> tuple[str, bool]:
         return "unknown, because the controller has not answered", True
     if not backup["interval_ms"]:
         return "off (remote.backup_interval)", False
-    saved = "none yet" if backup["age_ms"] is None else f"complete up to {backup['age_ms'] // 1000} s ago, {backup['size_bytes']:,} bytes"
+    if backup["age_ms"] is not None:
+        saved = f"complete up to {backup['age_ms'] // 1000} s ago, {backup['size_bytes']:,} bytes"
+    else:
+        saved = "damaged" if backup.get("damaged") else "none yet"
     return "; ".join(filter(None, (saved, backup["problem"]))), backup["age_ms"] is None or bool(backup["problem"])
 
 
@@ -73,13 +76,8 @@ def status(session: Session, topic: Topic = "") -> Answer:
     found, errors = _state(session, topic)
     rows = [{**row, "note": row["error"] or row["paused"]} for row in found["partitions"]]
     backup, failing = _backup_state(found["backup"])
-    lines = [
-        f"Bucket: {found['url'] or 'none (remote.url)'}",
-        *([] if topic else [f"Backup: {backup}"]),
-        *_other_prefixes(found),
-        *table(rows, COLUMNS),
-        *errors,
-    ]
+    backup_lines = [] if topic else filter(None, (f"Backup: {backup}", (found["backup"] or {}).get("note")))
+    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *backup_lines, *_other_prefixes(found), *table(rows, COLUMNS), *errors]
     return Answer(found, lines, Exit.FAILED if errors or (failing and not topic) or any(row["error"] for row in rows) else Exit.OK)
 
 
@@ -109,9 +107,9 @@ def verify(session: Session, topic: Topic = "") -> Answer:
 def take_over(session: Session, yes: YesFlag = False) -> Answer:
     """Use the bucket again after a return to older disks.
 
-    The cluster that has used it last can no longer write to it, and loses its newer records and backups there.
+    The cluster that has used it last can no longer write to it, and loses its newer records there. Its backups stay for remote.backup_keep.
     """
     url = session.admin().get(PATH)["url"] or "remote.url"
-    session.confirm(f"Take over {url}? What another copy of this cluster has written there will be deleted.", yes)
+    session.confirm(f"Take over {url}? What another copy of this cluster has written there will be deleted when its backups expire.", yes)
     found = session.admin().post(f"{PATH}/take-over", {})
     return Answer(found, [f"This cluster owns {found['url']}. Check its tiered records with: kraft-ctl remote verify"])

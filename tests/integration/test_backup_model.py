@@ -196,7 +196,8 @@ def test_neither_a_copy_nor_a_replaced_cluster_changes_the_bucket(tmp_path):
         wait_until("a failed deletion", lambda: "nothing is written" in cluster.nodes[1].get("/admin/remote")[1])
 
     with ExitStack() as stack:
-        original = stack.enter_context(ProcessCluster(tmp_path / "original", 1, environment_of(remote)))
+        briefly = {"CHRONIK_REMOTE_BACKUP_KEEP": "2s"}  # the backups pin the tiered objects, even for a cluster that makes none
+        original = stack.enter_context(ProcessCluster(tmp_path / "original", 1, environment_of(remote) | briefly))
         make_topic(original, "ticks", replicas=1)
         make_topic(original, "clicks", replicas=1, settings={**TIERED, "local.retention.bytes": "1"})
         produce(producer_of(original), "clicks", VALUES[:500])
@@ -213,8 +214,10 @@ def test_neither_a_copy_nor_a_replaced_cluster_changes_the_bucket(tmp_path):
 
         original.nodes[1].environment = without_backup
         original.start()
-        new = stack.enter_context(replacing(tmp_path / "new", 1, remote))
-        wait_saved(new, archive)
+        new = replacing(tmp_path / "new", 1, remote)
+        new.nodes[1].environment = {**new.nodes[1].environment, **briefly, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1h"}
+        stack.enter_context(new)
+        assert "is complete up to" in ctl(new, "backup now")
         check_locked_out(original, "has taken it over")
         assert consume(new, "clicks", 500) == VALUES[:500]
         assert "problems: 0" in ctl(new, "remote verify")

@@ -12,6 +12,8 @@ from crc32c import crc32c
 
 from broker.backup import rounds, verifying
 from broker.backup.archive import DATA, MANIFESTS, PROGRESS, Archive, BackupError, read_entries
+from broker.backup.checking import Checker
+from broker.backup.collecting import Collector
 from broker.backup.cutting import cut_cluster
 from broker.backup.losses import Losses
 from broker.backup.rounds import RoundContext, Rounds
@@ -35,7 +37,7 @@ from chronik._kafka.security.acls import Acl
 from chronik._kafka.security.credentials import Credential
 from cli.restore import describe
 from raft.core.membership import encode, simple
-from tests.buckets import FixedOwner, MemoryBucket, store_of
+from tests.buckets import FixedOwner, MemoryBucket, requests_to, store_of
 from tests.memory_filesystem import MemoryFileSystem
 from tests.restored import SMALL, restored
 from wal.entry import Entry, EntryKind
@@ -69,8 +71,10 @@ class Leader:
 class World:
     """Replicas with different segment sizes. `model`: the values of each partition by offset."""
 
-    def __init__(self, partitions, nodes=1, limits=DEFAULT_LIMITS):
+    def __init__(self, partitions, nodes=1, limits=DEFAULT_LIMITS, keep_ms=KEPT_MS):
         self.limits = limits
+        self.keep_ms = keep_ms
+        self.in_use = set()
         self.clock = SimpleNamespace(now_ms=lambda: self.now_ms, call_later=lambda *_: None)
         self.pins = Pins(None, self.clock)
         topic = topic_image(TopicCreated("t", b"t" * 16, (PartitionSpec((1,)),) * partitions))
@@ -98,7 +102,9 @@ class World:
         def call(broker, payload, _timeout_ms):
             return self.sources[broker].answer(0, payload)
 
-        return Rounds(RoundContext(store_of(self.bucket, self.limits), lambda: self.image, lambda: [node], call, lambda: self.now_ms, self.new_id))
+        store = store_of(self.bucket, self.limits)
+        self.collector = Collector(store, requests_to(self.bucket).download, lambda: self.in_use)
+        return Rounds(RoundContext(store, lambda: self.image, lambda: [node], call, lambda: self.now_ms, self.new_id, keep_ms=self.keep_ms))
 
     def append(self, group, kind, payload):
         for replicas in self.replicas:
@@ -126,10 +132,17 @@ class World:
                 job.run()
                 job.complete()
 
-    def save(self, node=0, after_ms=1):
+    def save(self, node=0, after_ms=1, requested=False):
+        """As on a node, a collection follows each settled backup."""
         self.now_ms += after_ms
-        asyncio.run(self.rounds[node].run())
-        asyncio.run(self.rounds[node].collect())
+        rounds = self.rounds[node]
+        count = rounds.settled_count
+        asyncio.run(rounds.run(requested))
+        if rounds.settled_count > count:
+            asyncio.run(self.collector.collect(rounds.last))
+
+    def checker(self, node=0):
+        return Checker(store_of(self.bucket, self.limits), requests_to(self.bucket).download, self.rounds[node], bytes.hex)
 
     def restored(self):
         return restored(self.archive).records
@@ -175,28 +188,39 @@ def test_a_restore_equals_the_model_at_the_time_of_its_manifest(seed):
 
 def test_slow_partitions_share_an_object_and_idle_ones_cause_no_request():
     with closing(World(1000)) as world:
+        world.save()
         for group in world.groups:
             world.produce(group, b"slow")
         world.save()
         assert len(world.bucket.list(DATA)) == 1
-        world.save(after_ms=KEPT_MS)
         before = world.bucket.requests
         for _ in range(3):
-            world.save(after_ms=KEPT_MS)
+            world.save(after_ms=60_000)
         assert world.bucket.requests == before
-
-
-def test_small_pieces_are_merged_and_collected(world):
-    for _ in range(200):
-        world.produce(world.groups[0], b"slow")
         world.save(after_ms=KEPT_MS)
-    assert len(world.bucket.objects) < 30
-    assert world.restored() == world.model
+        before = world.bucket.requests
+        world.save(after_ms=KEPT_MS)
+        assert world.bucket.requests < before + 20
+
+
+def test_small_pieces_are_merged_and_collected():
+    with closing(World(1, limits=RemoteLimits(backup=BackupLimits(small_pieces_max=8)))) as world:
+        for _ in range(400):
+            world.produce(world.groups[0], b"slow")
+            world.save(after_ms=KEPT_MS // 10)
+        world.save(after_ms=KEPT_MS)
+        world.save(after_ms=KEPT_MS)
+        assert len(world.bucket.objects) < 20
+        assert world.restored() == world.model
 
 
 @pytest.mark.parametrize("during", [False, True])
-def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(world, during):
+def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(request, during):
+    world = World(1, limits=RemoteLimits(backup=BackupLimits(shared_bytes=10_000)), keep_ms=7 * DAY_MS)  # the log is too large to be saved again
+    request.addfinalizer(world.close)
     (group,) = world.groups
+    world.produce(group, b"first")
+    world.save()
     leader = world.replicas[0][group]
     leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
     held, answer = [], world.sources[0].answer
@@ -247,7 +271,7 @@ def test_users_and_acls_return_and_no_producer_id_is_used_again(world):
 
 def test_a_deleted_object_is_uploaded_again(world):
     world.bucket.delete([world.bucket.list(DATA)[0].name])
-    world.save(after_ms=KEPT_MS)
+    asyncio.run(world.checker().check())
     world.save()
     assert world.restored() == world.model
 

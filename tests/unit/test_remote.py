@@ -8,7 +8,7 @@ from broker.remote.bucket import BucketError
 from broker.remote.limits import DEFAULT_LIMITS
 from broker.remote.owner import Owner, read_owner, write_owner
 from broker.remote.ownership import Deputy, NotOwner, Ownership, needs_record
-from broker.remote.pins import Pins
+from broker.remote.pins import Pinned, Pins
 from broker.remote.store import DELETES_PER_CHECK, Store
 from tests.buckets import FixedOwner, MemoryBucket, requests_to, store_of
 from wal.troubles import Troubles
@@ -133,7 +133,7 @@ async def test_nothing_is_pinned_without_backups():
 async def test_pinned_offsets_limit_deletions_and_are_read_again_later():
     group, clock = b"t" * 16 + bytes(4), Clock()
     pinned = {group: 5}
-    pins = Pins(store_of(MemoryBucket()), clock, lambda _: dict(pinned))
+    pins = Pins(store_of(MemoryBucket()), clock, lambda _: Pinned(dict(pinned)))
     assert [await pins.deletable_below(group, offset) for offset in (3, 9)] == [3, 5]
     assert await pins.deletable_below(b"in no backup yet", 9) == 0
     assert await pins.topics() == {b"t" * 16}

@@ -9,13 +9,19 @@ from typing import Any
 
 import msgspec
 
-from broker.node.parts.backups import METHOD_VERIFY
+from broker.backup.archive import Archive, history_checksum
+from broker.backup.rounds import history_of
+from broker.node.parts.backups import METHOD_FAULTS, METHOD_NOW, METHOD_VERIFY, Made, keeping_note
 from broker.node.parts.base import NodeBase
+from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.remote.bucket import BucketError
 from broker.remote.ownership import NotOwner
 from broker.tiering.inspection import METHOD_INSPECT
+
+ANSWER_MS = 3_000
+AGAIN_S = 0.5
 
 
 class RemoteRequests:
@@ -74,15 +80,76 @@ class RemoteRequests:
             raise Refused("no_leader", "the controller has not answered", "try again")
         return answer
 
-    async def take_over(self) -> Mapping[str, Any]:
+    def _member_with_bucket(self) -> Member:
         self._check_current()
-        url, member = self._base.config.remote.url, self._progress.member
-        if not url or member is None:
+        member = self._progress.member
+        if not self._base.config.remote.url or member is None:
             raise Refused("no_bucket", "this node has no remote.url", "set it on all nodes, and restart them")
+        return member
+
+    async def _ask_controller(self, member: Member, method: str, payload: bytes, timeout_ms: int) -> bytes:
+        """Raises OSError."""
+        controller = member.meta_group.leader
+        if controller != self._base.node_id or member.backups is None:
+            return await self._base.links.call(controller, method, payload, timeout_ms)
+        handler = member.backups.make_now if method == METHOD_NOW else member.backups.faults
+        return await handler(controller, payload)
+
+    async def backups(self) -> Mapping[str, Any]:
+        """The list comes from the bucket. The controller adds the faults that it has found."""
+        member = self._member_with_bucket()
+        store = member.remote.backup_store
+        try:
+            backups = await store.read(lambda bucket: Archive(bucket).backups())
+        except BucketError as error:
+            raise Refused("no_bucket", str(error), "run chronik-server config check") from error
+        faults = {one.number: "its manifest is damaged" for one in backups if not one.readable}
+        with suppress(OSError):
+            if member.backups is not None:
+                faults |= msgspec.msgpack.decode(await self._ask_controller(member, METHOD_FAULTS, b"", ANSWER_MS), type=dict[int, str])
+        config = self._base.config.remote
+        image = self._base.image()
+        history = history_checksum(history_of(image, store.url))
+        rows = [
+            {
+                "number": one.number,
+                "time_ms": one.time_ms,
+                "size_bytes": one.size_bytes,
+                "requested": one.requested,
+                "before_takeover": one.readable and one.history != history,
+                "problem": faults.get(one.number, ""),
+            }
+            for one in backups
+        ]
+        note = keeping_note(image) if config.backup_interval_ms else "Without remote.backup_interval, no backup is made or deleted."
+        return {"url": config.url, "interval_ms": config.backup_interval_ms, "keep_ms": config.backup_keep_ms, "note": note, "backups": rows}
+
+    async def back_up(self, timeout_ms: int) -> Mapping[str, Any]:
+        """Return when a backup has everything up to this call. If the controller changes meanwhile, the next one is asked."""
+        member = self._member_with_bucket()
+        if member.backups is None:
+            raise Refused("no_backup", "this node has no remote.backup_interval", "set it on all nodes, and restart them")
+        clock = self._base.clock
+        deadline_ms = clock.now_ms() + timeout_ms
+        while (left_ms := deadline_ms - clock.now_ms()) > 0:
+            made = None
+            with suppress(OSError):
+                answer = await self._ask_controller(member, METHOD_NOW, msgspec.msgpack.encode(left_ms), left_ms + ANSWER_MS)
+                made = msgspec.msgpack.decode(answer, type=Made | None)
+            if made is None:
+                await asyncio.sleep(AGAIN_S)
+            elif made.error:
+                raise Refused("no_backup", f"no backup has everything up to now: {made.error}", "see kraft-ctl remote status, or wait longer")
+            else:
+                return {"number": made.number, "time_ms": made.time_ms, "size_bytes": made.size_bytes, "note": keeping_note(self._base.image())}
+        raise Refused("no_leader", "the controller has not answered", "see kraft-ctl health; it needs 0.4.0 and remote.backup_interval")
+
+    async def take_over(self) -> Mapping[str, Any]:
+        member = self._member_with_bucket()
         try:
             await member.remote.prefix.ownership.take_over()
         except NotOwner as error:
             raise Refused("no_bucket", str(error), error.trouble.action) from error
         except BucketError as error:
             raise Refused("no_bucket", str(error), "mend that and try again; chronik-server config check tries the bucket") from error
-        return {"url": url}
+        return {"url": self._base.config.remote.url}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from broker.backup.pinning import read_pins
+from broker.backup.archive import history_checksum
+from broker.backup.pinning import PinReader
+from broker.backup.rounds import history_of
 from broker.node.parts.base import NodeBase
 from broker.node.parts.prefix import Prefix
 from broker.remote.pins import Pins
@@ -25,7 +27,10 @@ class Remote:
 
 
 def _pins(base: NodeBase, store: Store) -> Pins:
-    interval_ms = base.config.remote.backup_interval_ms
-    if not interval_ms:
+    config = base.config.remote
+    if not config.url:
         return Pins(store, base.clock)
-    return Pins(store, base.clock, read_pins, store.limits.pins_grace_ms + interval_ms)
+    backs_up = config.backup_interval_ms > 0
+    reader = PinReader(backs_up, config.backup_keep_ms, base.wall_time_ms)
+    grace_ms = min(store.limits.pins_grace_ms, config.backup_keep_ms) + config.backup_interval_ms if backs_up else 0
+    return Pins(store, base.clock, reader.read, grace_ms, lambda: history_checksum(history_of(base.image(), store.url)))

@@ -55,6 +55,7 @@ remote:
     accessKey: AWS_ACCESS_KEY_ID  # the names of the two entries in the Secret
     secretKey: AWS_SECRET_ACCESS_KEY
   backupInterval: ""  # such as 60s
+  backupKeep: ""  # such as 7d; default: one day
   restoreFrom: ""  # the URL of a backup with which a new cluster begins; remove it afterwards
   takeOver: false  # with restoreFrom: lock the old cluster out of that URL
   allowPartial: false  # with restoreFrom, instead of takeOver: go on without missing or damaged objects

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import msgspec
 
-from broker.backup.archive import MANIFESTS, Archive, BackupError
+from broker.backup.archive import DATA, MANIFESTS, Archive, BackupError
 from broker.backup.source import Request
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.operations.operations import NewTopic
@@ -229,9 +229,12 @@ class Backup(BucketCluster):
         self._wait("a backup", lambda: any(map(saved, self._serving())))
 
     def _is_collected(self):
-        """Whether only the newest manifest and its objects are left."""
-        kept = {name for name in self.bucket.objects if name.startswith("backup/")}
-        return len(kept - self.archive.newest().object_names()) <= 2
+        """Whether only the manifests of the last few periods are left, and no data object from before them that they do not need."""
+        backups = self.archive.backups()
+        manifests = [self.archive.manifest(one.number) for one in backups]
+        needed = {name for manifest in manifests for name in manifest.object_names()}
+        old = {name for number, name in self.archive.numbered(DATA) if number <= backups[0].number}
+        return old <= needed and backups[0].time_ms > self.now_ms - 3 * self.remote.backup_keep_ms
 
     # Checks
 

@@ -13,7 +13,19 @@ from tests.simulation.whole.mistakes import Mistakes
 TINY = RemoteLimits(
     TierLimits(object_bytes=4_000, block_bytes=2_000, fanout=2, versions_per_folder=10, deletes_per_step=5),
     BackupLimits(
-        piece_bytes=6_000, shared_bytes=4_000, step_bytes=12_000, step_timeout_ms=20_000, progress_ms=500, leaderless_ms=15_000, kept_ms=4_000
+        piece_bytes=6_000,
+        shared_bytes=4_000,
+        step_bytes=12_000,
+        step_timeout_ms=20_000,
+        progress_ms=500,
+        leaderless_ms=15_000,
+        kept_ms=4_000,
+        hourly_ms=12_000,
+        day_ms=12_000,
+        small_pieces_max=4,
+        probe_ms=2_000,
+        check_ms=10_000,
+        check_pause_ms=10,
     ),
     lease_ms=4_000,
     pins_fresh_ms=500,
@@ -32,7 +44,7 @@ TOPIC_RESOURCE = 2
 class BucketCluster(Mistakes):
     """`scene` names a method. `spare`: there is a fourth node, to which partitions can move. `jobs`: the transactional clients."""
 
-    def __init__(self, seed, scene, *, spare, failure_rate, limits=TINY, backup_interval_ms=0):
+    def __init__(self, seed, scene, *, spare, failure_rate, limits=TINY, backup_interval_ms=0, keep_ms=4_000):
         super().__init__(2 * seed)  # with odd seeds, all topics are compacted
         cluster = self.cluster
         for node in range(5 if spare else 4, 6):
@@ -43,10 +55,10 @@ class BucketCluster(Mistakes):
         self.limits = limits
         self.jobs = []
         self.bucket = SimBucket(self.scheduler, self.counts, failure_rate)
-        remote = RemoteConfig(url=self.bucket.url, backup_interval_ms=backup_interval_ms)
+        self.remote = RemoteConfig(url=self.bucket.url, backup_interval_ms=backup_interval_ms, backup_keep_ms=keep_ms)
         for process in cluster.nodes.values():
             process.buckets = self.bucket.access(limits)
-            process.configure = lambda config: replace(config, remote=remote, kafka={**config.kafka, **BROKERS})
+            process.configure = lambda config: replace(config, remote=self.remote, kafka={**config.kafka, **BROKERS})
 
     def run(self):
         cluster = self.cluster

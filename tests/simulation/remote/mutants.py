@@ -2,7 +2,7 @@
 
 import asyncio
 
-from broker.backup import archive, cutting, rounds, saving
+from broker.backup import collecting, cutting, rounds, saving
 from broker.coordinator.transactions.gate import CommitGate
 from broker.node.parts import prefix
 from broker.partition.transactions import AbortedIndex
@@ -69,9 +69,8 @@ async def _flush_without_waiting(self):
     await self._put_shared()
 
 
-def _all_older_objects(self, oldest):
-    names = self._numbered(archive.DATA)
-    return [name for number, name in names if number < oldest.number], {name for _, name in names}
+def _all_older_objects(_number, names, _bucket):
+    return list(names)
 
 
 async def _no_pinned_offset(_self, _group, offset):
@@ -101,7 +100,7 @@ BACKUP_MUTANTS = {
     "backup: a manifest comes before its objects": _mutant(
         "faults", "NotRestored", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
     ),
-    "backup: objects of earlier backups are collected": _mutant("stall", "NotRestored", (archive.Archive, "garbage", _all_older_objects), seed=1),
+    "backup: objects of earlier backups are collected": _mutant("stall", "NotRestored", (collecting, "_unused", _all_older_objects), seed=1),
     "backup: pinned records are deleted": _mutant("stall", "NotRestored", (Pins, "deletable_below", _no_pinned_offset)),
     "backup: a pinned topic is deleted": _mutant("stall", "NotRestored", (Pins, "topics", _no_pinned_topics)),
     "backup: an unknown token is accepted": _mutant("older_disks", "TwoOwners", (prefix.MetaClaims, "successor", _successor_by_force)),

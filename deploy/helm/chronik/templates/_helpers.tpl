@@ -64,7 +64,7 @@ rest_proxy_port = 8082
 {{- if and .restoreFrom (not .takeOver) (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
 {{- fail "remote.url is the backup that is restored: set remote.takeOver, or give the new cluster another prefix" }}
 {{- end }}
-{{- range $name, $value := dict "url" .url "endpoint" .endpoint "region" .region "backup_interval" .backupInterval }}
+{{- range $name, $value := dict "url" .url "endpoint" .endpoint "region" .region "backup_interval" .backupInterval "backup_keep" .backupKeep }}
 {{- if $value }}
 remote.{{ $name }} = {{ toJson $value }}
 {{- end }}

@@ -23,7 +23,7 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 202
+MODULES_MAX = 203
 """Python itself and typer need about 150. The protocol, the client and the broker would add hundreds."""
 
 

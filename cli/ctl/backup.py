@@ -1,0 +1,44 @@
+"""`kraft-ctl backup`: the backups that the cluster keeps in its bucket."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import typer
+
+from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, Session, command
+from cli.ctl.output import table
+from cli.ctl.times import show_time
+
+app = typer.Typer(help="List, make and restore backups in the bucket.", rich_markup_mode=None, no_args_is_help=True)
+
+PATH = "/admin/backups"
+COLUMNS = {"number": "NUMBER", "time": "TIME", "size_bytes": "BYTES", "note": "NOTE"}
+ANSWER_S = 5.0
+"""The node gets this much more time than the backup, so that it can say why none was made."""
+
+
+def _note(backup: Any) -> str:
+    notes = ("made on request" if backup["requested"] else "", "from before a takeover" if backup["before_takeover"] else "", backup["problem"])
+    return "; ".join(filter(None, notes))
+
+
+@command(app, "list", ADMIN_READ)
+def list_backups(session: Session) -> Answer:
+    """List the backups that can be restored, oldest first."""
+    found = session.admin().get(PATH)
+    rows = [{**one, "time": show_time(one["time_ms"]), "note": _note(one)} for one in found["backups"]]
+    lines = table(rows, COLUMNS) if rows else [f"There is no backup in {found['url']}."]
+    return Answer(found, [*lines, found["note"]] if found["note"] else lines)
+
+
+@command(app, "now", ADMIN_CHANGE)
+def now(session: Session) -> Answer:
+    """Make a backup, and wait until it has everything up to now.
+
+    It stays for the whole of remote.backup_keep. After --timeout, the command fails and says why.
+    """
+    admin = session.admin(session.timeout_s + ANSWER_S)
+    found = admin.post(PATH, {"timeout_ms": max(1, int(session.timeout_s * 1000))})
+    lines = [f"Backup {found['number']} is complete up to {show_time(found['time_ms'])}."]
+    return Answer(found, [*lines, found["note"]] if found["note"] else lines)
