@@ -134,10 +134,11 @@ async def serve(
     token = LocalToken(directory) if directory is not None else None
     gateway = Gateway(lambda: diagnostics.gateway)
     diagnostics.gateway.schemas.ask = gateway.judge
+    host = config.services_host or config.host
     if config.rest_proxy_port:
-        serve_rest_proxy(gateway, _listen(config.host, config.rest_proxy_port, "rest_proxy_port", "REST proxy"), view, config)
+        serve_rest_proxy(gateway, _listen(host, config.rest_proxy_port, "rest_proxy_port", "REST proxy"), view, config)
     if config.registry_port:
-        serve_registry(gateway, _listen(config.host, config.registry_port, "schema_registry_port", "schema registry"), view, config)
+        serve_registry(gateway, _listen(host, config.registry_port, "schema_registry_port", "schema registry"), view, config)
 
     def create() -> tuple[ASGIApp, LiveFeed]:
         from admin_api.app import create_app

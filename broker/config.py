@@ -302,10 +302,9 @@ class AdminConfig:
     SECTION = "admin"
     host: str = key(Kind.HOST, "0.0.0.0", "Address that the admin listener binds.", name="admin_host")
     port: int = key(Kind.INT, 8080, "HTTP port for health, administration and metrics.", 1, PORT_MAX, name="admin_port")
-    registry_port: int = key(
-        Kind.INT, 0, "HTTP port of the schema registry on admin_host, usually 8081; 0: none.", 0, PORT_MAX, name="schema_registry_port"
-    )
-    rest_proxy_port: int = key(Kind.INT, 0, "HTTP port of the REST proxy on admin_host, usually 8082; 0: none.", 0, PORT_MAX, name="rest_proxy_port")
+    services_host: str = key(Kind.HOST, "", "Address that the schema registry and the REST proxy bind; unset: admin_host.", name="services_host")
+    registry_port: int = key(Kind.INT, 0, "HTTP port of the schema registry, usually 8081; 0: none.", 0, PORT_MAX, name="schema_registry_port")
+    rest_proxy_port: int = key(Kind.INT, 0, "HTTP port of the REST proxy, usually 8082; 0: none.", 0, PORT_MAX, name="rest_proxy_port")
     rest_proxy_url: str = key(
         Kind.TEXT,
         "",
@@ -447,6 +446,10 @@ class NodeConfig:
     @property
     def admin_host(self) -> str:
         return self.admin.host
+
+    @property
+    def services_host(self) -> str:
+        return self.admin.services_host or self.admin.host
 
     @property
     def admin_port(self) -> int:

@@ -196,10 +196,13 @@ def dev(
     kafka_setting: KafkaSettingFlag = None,
     restore_from: RestoreFlag = None,
     allow_partial: PartialFlag = False,
+    host: Annotated[str, typer.Option("--host", help="Address that Kafka, registry and REST proxy bind. 0.0.0.0 opens them to all.")] = "127.0.0.1",
+    advertised_host: Annotated[str | None, typer.Option("--advertised-host", help="Host for clients; unset: the address that they used.")] = None,
 ) -> None:
-    """Run a cluster as local processes on loopback. Ctrl-C stops it."""
+    """Run a cluster as local processes, by default on loopback. Ctrl-C stops it."""
     from cli.config import load
     from cli.dev import DevOptions, run
+    from cli.hosts import read_hosts
 
     settings = _pairs(kafka_setting, "--kafka-setting")
     _warn(load({}, {}, None, settings))
@@ -218,6 +221,7 @@ def dev(
                 workers=workers,
                 restore_from=restore_from,
                 allow_partial=allow_partial,
+                hosts=read_hosts(host, advertised_host, ("--host", "--advertised-host")),
             )
         )
     )

@@ -1,4 +1,4 @@
-"""`chronik-server dev`: runs a cluster as local processes on loopback.
+"""`chronik-server dev`: runs a cluster as local processes, by default on loopback.
 
 Chooses ports, writes the configuration files, starts the processes and watches them. A node that crashes is reported and stays down, unless --restart
 is given. The nodes stop with this process, even if it is killed. One asyncio loop, no threads.
@@ -21,6 +21,7 @@ import chronik
 from cli.config import ConfigError
 from cli.config.keys import KEYS
 from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
+from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
 from cli.testing.ports import Reservation
 
@@ -31,6 +32,10 @@ STOP_SECONDS = 10.0
 READY_SECONDS = 60.0
 LOG_SIZE_MAX_BYTES = 16 * 1024 * 1024
 RESTART_SECONDS, RESTART_SECONDS_MAX, HEALTHY_SECONDS = 1.0, 30.0, 60.0
+OPEN_PORTS = (
+    "warning: Kafka, schema registry and REST proxy are open on {host}. Unless you have set up logins and ACLs, whoever reaches them can read, write "
+    "and delete all topics and schemas, and change settings and users. The admin API, the console and Raft stay on 127.0.0.1."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +51,7 @@ class DevOptions:
     workers: int = 1
     restore_from: str | None = None
     allow_partial: bool = False
+    hosts: Hosts = field(default_factory=Hosts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +66,11 @@ class NodePlan:
     first_port: int = 0
     registry_port: int = 0
     rest_proxy_port: int = 0
+    hosts: Hosts = field(default_factory=Hosts)
+
+    @property
+    def kafka_address(self) -> str:
+        return self.hosts.address(self.kafka_port)
 
     @property
     def raft_port(self) -> int:
@@ -77,11 +88,11 @@ class NodePlan:
 
     @property
     def registry_url(self) -> str:
-        return f"http://{HOST}:{self.registry_port}"
+        return f"http://{self.hosts.address(self.registry_port)}"
 
     @property
     def rest_proxy_url(self) -> str:
-        return f"http://{HOST}:{self.rest_proxy_port}"
+        return f"http://{self.hosts.address(self.rest_proxy_port)}"
 
     @property
     def log_path(self) -> Path:
@@ -92,7 +103,7 @@ class NodePlan:
         return self.directory / "chronik.toml"
 
     def describe(self, pid: int) -> dict[str, int | str]:
-        addresses = {"kafka": f"{HOST}:{self.kafka_port}", "raft": f"{HOST}:{self.raft_port}", "admin": f"{HOST}:{self.admin_port}"}
+        addresses = {"kafka": self.kafka_address, "raft": f"{HOST}:{self.raft_port}", "admin": f"{HOST}:{self.admin_port}"}
         return {"node_id": self.node_id, "pid": pid, **addresses, "schema_registry": self.registry_url, "rest_proxy": self.rest_proxy_url}
 
 
@@ -119,6 +130,7 @@ def make_plans(options: DevOptions) -> list[NodePlan]:
             root / f"node-{number + 1}",
             options.workers,
             options.kafka_port + FIRST_PORT_STEP + PORTS_EACH * options.workers * number,
+            hosts=options.hosts,
         )
         for number in range(options.nodes)
     ]
@@ -137,9 +149,10 @@ def make_plans(options: DevOptions) -> list[NodePlan]:
 def with_registry_ports(plans: Sequence[NodePlan]) -> list[NodePlan]:
     """Give each node the two ports after its admin port, for the registry and the REST proxy. If one is taken, any free one."""
     taken = {port for plan in plans for port in plan.ports}
+    check_port(plans[0].hosts.bound, 0, "--host")  # no port is free on the address of another machine
 
     def take(port: int) -> int:
-        while port in taken or not _is_free(port):
+        while port in taken or not _is_free(plans[0].hosts.bound, port):
             with closing(Reservation(1)) as free:
                 port = free.ports[0]
         taken.add(port)
@@ -148,9 +161,9 @@ def with_registry_ports(plans: Sequence[NodePlan]) -> list[NodePlan]:
     return [replace(plan, registry_port=take(plan.admin_port + 1), rest_proxy_port=take(plan.admin_port + 2)) for plan in plans]
 
 
-def _is_free(port: int) -> bool:
+def _is_free(host: str, port: int) -> bool:
     try:
-        check_port(HOST, port, "--admin-port")
+        check_port(host, port, "--admin-port")
     except (StartError, OverflowError):
         return False
     return True
@@ -169,9 +182,8 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
     }
     seeds = [f"{other.node_id}@{HOST}:{other.raft_port}" for other in plans]
     lines = [
-        f"kafka_host = {json.dumps(HOST)}",
+        *(f"{name} = {json.dumps(host)}" for name, host in plan.hosts.node_keys().items()),
         f"kafka_port = {plan.kafka_port}",
-        f"admin_host = {json.dumps(HOST)}",
         f"admin_port = {plan.admin_port}",
         f"schema_registry_port = {plan.registry_port}",
         f"rest_proxy_port = {plan.rest_proxy_port}",
@@ -206,6 +218,7 @@ _FROM_FILE = (
     "kafka_port",
     "admin_host",
     "admin_port",
+    "services_host",
     "schema_registry_port",
     "rest_proxy_port",
     "data_dir",
@@ -346,7 +359,7 @@ class DevCluster:
             text = f"port {exposed[0]} is in the range of outgoing connections ({first} to {last}); "
             self._print(text + "it may be in use when a node starts: choose others with --kafka-port and --admin-port")
         for plan in self._plans:
-            check_port(HOST, plan.kafka_port, "--kafka-port")
+            check_port(plan.hosts.bound, plan.kafka_port, "--kafka-port")
             check_port(HOST, plan.raft_port, "--kafka-port (Raft uses the next port)")
             check_port(HOST, plan.admin_port, "--admin-port")
         for plan in self._plans:
@@ -385,7 +398,9 @@ class DevCluster:
         return code if code > 0 else Exit.UNEXPECTED
 
     def _show_ready(self, seconds: float) -> None:
-        servers = ",".join(f"{HOST}:{plan.kafka_port}" for plan in self._plans)
+        servers = ",".join(plan.kafka_address for plan in self._plans)
+        if self._options.hosts.is_open:
+            self._print(OPEN_PORTS.format(host=self._options.hosts.bound))
         if self._options.output_format == "json":
             result = {"bootstrap_servers": servers, "nodes": [node.plan.describe(node.pid) for node in self.nodes]}
             print(json.dumps(result, separators=(",", ":")), flush=True)
@@ -399,15 +414,15 @@ class DevCluster:
             f"  schema registry    {','.join(plan.registry_url for plan in self._plans)}",
             f"  REST proxy         {','.join(plan.rest_proxy_url for plan in self._plans)}",
             *(
-                f"  node {plan.node_id}  pid {node.pid:<7}  kafka {HOST}:{plan.kafka_port}  raft {HOST}:{plan.raft_port}  admin http://{HOST}:{plan.admin_port}"
+                f"  node {plan.node_id}  pid {node.pid:<7}  kafka {plan.kafka_address}  raft {HOST}:{plan.raft_port}  admin http://{HOST}:{plan.admin_port}"
                 for node, plan in zip(self.nodes, self._plans, strict=True)
             ),
             f"  data and logs      {shown(self._options.data_dir.absolute())} (node-1/node.log)",
             "",
             *([f"  workers:  curl http://{HOST}:{first.api_port}/stats"] if first.workers > 1 else []),
             f"  look:     curl http://{HOST}:{first.admin_port}/admin/cluster/members",
-            f"  produce:  echo hello | kcat -b {HOST}:{first.kafka_port} -t greetings -P",
-            f"  consume:  kcat -b {HOST}:{first.kafka_port} -t greetings -C -e",
+            f"  produce:  echo hello | kcat -b {first.kafka_address} -t greetings -P",
+            f"  consume:  kcat -b {first.kafka_address} -t greetings -C -e",
         ]
         print("\n".join(lines), flush=True)
 

@@ -183,9 +183,9 @@ def check_ports(config: NodeConfig) -> None:
         check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
     check_port(config.admin_host, config.admin_port, "--admin-port")
     if config.admin.rest_proxy_port:
-        check_port(config.admin_host, config.admin.rest_proxy_port, "rest_proxy_port")
+        check_port(config.services_host, config.admin.rest_proxy_port, "rest_proxy_port")
     if config.admin.registry_port:
-        check_port(config.admin_host, config.admin.registry_port, "schema_registry_port")
+        check_port(config.services_host, config.admin.registry_port, "schema_registry_port")
     if config.cluster_enabled:
         check_port(config.raft_host, config.raft_port, "--node-addr")
 

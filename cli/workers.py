@@ -147,9 +147,9 @@ def _check_ports(config: NodeConfig, plan: WorkerPlan) -> None:
         check_port(config.raft_host, config.raft_port, "--node-addr")
         check_port(config.admin_host, config.admin_port, "--admin-port")
         if config.admin.rest_proxy_port:
-            check_port(config.admin_host, config.admin.rest_proxy_port, "rest_proxy_port")
+            check_port(config.services_host, config.admin.rest_proxy_port, "rest_proxy_port")
         if config.admin.registry_port:
-            check_port(config.admin_host, config.admin.registry_port, "schema_registry_port")
+            check_port(config.services_host, config.admin.registry_port, "schema_registry_port")
 
 
 def plan_more(config: NodeConfig, first: int, end: int) -> list[WorkerPlan]:

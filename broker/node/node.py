@@ -298,8 +298,8 @@ async def run_node(
     """Run one node until it is cancelled (0), must be started again (RESTART) or fails (raises the cause).
 
     Args:
-        on_ready: called once, when the Kafka port accepts requests.
-        serve_admin: starts the admin interface; passed in, because its layer is above this one.
+        on_ready: called once, when all ports accept requests.
+        serve_admin: starts the admin interface, and opens its ports before it first waits. Passed in, because its layer is above this one.
         on_budget: called at once, so that the process can count its other memory.
         on_listen: called before the Kafka port is opened; used by tests to make requests fail (`cli.testing`).
         on_created: called before the start; test nodes add the schema registry, without the rest of the admin interface.
@@ -358,10 +358,13 @@ async def _run(node: Node, on_ready: Callable[[], None] | None, serve_admin: Ser
         starting.cancel()
         raise failure.result()
     await starting
-    if on_ready is not None:
-        on_ready()
     if serve_admin is not None and admin is None:
         admin = asyncio.ensure_future(node.serve_admin(serve_admin))
+        await asyncio.sleep(0)  # its first step opens the ports
+    if admin is not None and admin.done():
+        admin.result()
+    if on_ready is not None:
+        on_ready()
     await _until_ended(node, admin)
     if failure.done():
         raise failure.result()
