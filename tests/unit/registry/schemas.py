@@ -31,6 +31,7 @@ PRICE = {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}
 
 
 EVERYTHING = record(n="long", b="bytes", p=PRICE, o=["null", "string"], u=["int", "long"], e=enum("A", "B"), d="double")
+EVERYTHING["fields"].append({"name": "m", "type": {"type": "map", "values": {"type": "array", "items": "boolean"}}})
 
 
 VALUE = {

@@ -170,9 +170,6 @@ def test_protobuf_data_names_its_message():
     assert proto.decode(b"plain text") is None
 
 
-EVERYTHING["fields"].append({"name": "m", "type": {"type": "map", "values": {"type": "array", "items": "boolean"}}})
-
-
 def test_avro_data_is_what_fastavro_writes():
     avro, expected = codec("AVRO", EVERYTHING), BytesIO()
     fastavro.schemaless_writer(expected, EVERYTHING, VALUE | {"b": b"\xff", "p": Decimal(VALUE["p"]), "u": ("long", 1), "d": float("inf")})
