@@ -5,8 +5,8 @@ See docs/guides/live-feed.md.
 
 from __future__ import annotations
 
+import operator
 import re
-import shlex
 from collections.abc import Callable
 from decimal import Decimal, InvalidOperation
 from typing import Any, Literal, NamedTuple
@@ -15,20 +15,17 @@ import re2
 
 from chronik._kafka.client import exact_json
 from chronik._kafka.records.reader import Record
+from gateway.live.filter_syntax import Condition, FilterError, Member, Term, Word, terms_of
 
-CONDITIONS_MAX, CHARACTERS_MAX = 20, 2_000
 EXPRESSION_BYTES_MAX = 1 << 20
-_CONDITION = re.compile(r"(key|value|header\.[^=!~<>]+|\$[^=!~<>]*)(!=|[=~<>])(.*)", re.DOTALL)
 _STEP = re.compile(r"\.([^.\[\]]+)|\[(\d+)\]")
 _MISSING = object()
+_ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_IN_PYTHON = {"True": True, "False": False, "None": None}
 
 Matches = Callable[[Record], bool]
 Part = Literal["key", "value"]
 _Test = Callable[[str], bool]
-
-
-class FilterError(ValueError):
-    """The filter cannot be understood. The text says why."""
 
 
 class Clue(NamedTuple):
@@ -51,37 +48,48 @@ class Contents:
 
 def parse_filter(text: str, contents: Contents | None = None) -> Matches:
     """A function that says whether a record fulfils all conditions. Raises FilterError."""
-    conditions = [_condition(part, contents or Contents()) for part in _split(text)]
+    terms = sorted(terms_of(text), key=_decodes_value)
+    conditions = [_matcher(term, contents or Contents()) for term in terms]
     return conditions[0] if len(conditions) == 1 else lambda record: all(condition(record) for condition in conditions)
 
 
 def clues_of(text: str) -> list[Clue]:
     """Of a valid filter. Words and the conditions with = have one, except those on fields, which JSON can spell in many ways."""
     clues = []
-    for part in _split(text):
-        found = _CONDITION.fullmatch(part)
-        parts: tuple[Part, ...] = ("key", "value")
-        if found is not None:
-            if found[2] != "=" or found[1].startswith("$"):
-                continue
-            part, parts = found[3], tuple(one for one in parts if one == found[1])
-        if pieces := re.findall("[!-~](?:[ -~]*[!-~])?", part):
+    for term in terms_of(text):
+        certain, parts = _certain_text(term)
+        if pieces := re.findall("[!-~](?:[ -~]*[!-~])?", certain):
             clues.append(Clue(max(pieces, key=len).lower(), parts))
     return clues
 
 
-def _split(text: str) -> list[str]:
-    if len(text) > CHARACTERS_MAX:
-        raise FilterError(f"the filter has {len(text)} characters, but {CHARACTERS_MAX} are allowed")
-    words = shlex.shlex(_valid(text), posix=True)
-    words.whitespace_split, words.escape, words.commenters = True, "", ""  # backslashes belong to regular expressions
-    try:
-        parts = list(words)
-    except ValueError as error:
-        raise FilterError(f"the filter has no end of a quotation: {error}") from error
-    if len(parts) > CONDITIONS_MAX:
-        raise FilterError(f"the filter has {len(parts)} conditions, but {CONDITIONS_MAX} are allowed")
-    return sorted(parts, key=lambda part: part.startswith(("$", "value")))  # decoding a value costs most
+def _certain_text(term: Term) -> tuple[str, tuple[Part, ...]]:
+    both: tuple[Part, ...] = ("key", "value")
+    if isinstance(term, Word):
+        return term.wanted or term.text, both
+    if isinstance(term, Condition) and term.operator == "=" and not term.subject.startswith("$"):
+        certain = max(term.wanted.split("*"), key=len) if term.has_wildcards else term.wanted
+        return certain, tuple(one for one in both if one == term.subject)
+    return "", both
+
+
+def _decodes_value(term: Term) -> bool:
+    """That costs most, so it comes last."""
+    return isinstance(term, Member) or (isinstance(term, Condition) and term.subject.startswith(("$", "value")))
+
+
+def _matcher(term: Term, contents: Contents) -> Matches:
+    if isinstance(term, Condition):
+        return _condition(term, contents)
+    if isinstance(term, Member):
+        return _member(term, contents)
+    literal = _word(term.text.lower(), contents)
+    if not term.name:
+        return literal
+    subject = term.name if term.name in ("key", "value") else f"header.{term.name}"
+    has_text = _word(term.wanted.lower(), contents)
+    readings = (literal, _condition(Condition(subject, "=", term.wanted), contents), _member(Member(term.name, term.wanted), contents))
+    return lambda record: has_text(record) and any(matches(record) for matches in readings)
 
 
 def _word(word: str, contents: Contents) -> Matches:
@@ -93,29 +101,55 @@ def _word(word: str, contents: Contents) -> Matches:
     return matches
 
 
-def _condition(text: str, contents: Contents) -> Matches:
-    if not re.search("[=~<>]", text):
-        return _word(text.lower(), contents)
-    found = _CONDITION.fullmatch(text)
-    if found is None:
-        raise FilterError(f"'{text}' is not a condition; write key, value, header.NAME or $.FIELD, then = != ~ < or >, then a text")
-    what, operator, wanted = found.groups()
-    test = _test(operator, wanted)
+def _condition(condition: Condition, contents: Contents) -> Matches:
+    what = condition.subject
+    test = _test(condition)
     if what in ("key", "value"):
         part: Part = "key" if what == "key" else "value"
         return lambda record: (data := contents.content(record, part)) is not None and test(_text(data))
     if what.startswith("header."):
         name = what.removeprefix("header.")
         return lambda record: any(header == name and test(_text(value or b"")) for header, value in record.headers)
-    path, number = _path(what), _number(wanted)
+    path = _path(what)
+    fulfils = _field_test(condition)
+    return lambda record: fulfils(_field(_document(contents.content(record, "value")), path))
 
-    def matches(record: Record) -> bool:
-        field = _field(contents.content(record, "value"), path)
-        if operator in ("=", "!=") and number is not None and type(field) in (int, exact_json.Number):
-            return bool(field == number) == (operator == "=")
-        return field is not _MISSING and test(_valid(_shown(field)))
 
-    return matches
+def _field_test(condition: Condition) -> Callable[[Any], bool]:
+    test = _test(condition)
+    number = _number(condition.wanted)
+    constant = _IN_PYTHON.get(condition.wanted, _MISSING)
+    compares = condition.operator in ("=", "!=")
+    wants_equal = condition.operator == "="
+
+    def fulfils(field: Any) -> bool:
+        if field is _MISSING:
+            return False
+        if compares and number is not None and type(field) in (int, exact_json.Number):
+            return bool(field == number) == wants_equal
+        if compares and field is constant:
+            return wants_equal
+        return test(_valid(_shown(field)))
+
+    return fulfils
+
+
+def _member(member: Member, contents: Contents) -> Matches:
+    fulfils = _field_test(Condition("$", "=", member.wanted)) if member.wanted is not None else lambda _: True
+
+    def has_it(data: bytes | None) -> bool:
+        waiting = [_document(data)]
+        while waiting:
+            found = waiting.pop()
+            if isinstance(found, dict):
+                if member.name in found and fulfils(found[member.name]):
+                    return True
+                waiting += found.values()
+            elif isinstance(found, list):
+                waiting += found
+        return False
+
+    return lambda record: has_it(contents.content(record, "value")) or has_it(contents.content(record, "key"))
 
 
 def _text(data: bytes) -> str:
@@ -127,17 +161,22 @@ def _valid(text: str) -> str:
     return text.encode(errors="replace").decode()
 
 
-def _test(operator: str, wanted: str) -> _Test:
-    if operator == "=":
+def _test(condition: Condition) -> _Test:
+    sign, wanted = condition.operator, condition.wanted
+    if sign.startswith("!"):
+        opposite = _test(condition._replace(operator=sign[1:]))
+        return lambda text: not opposite(text)
+    if condition.has_wildcards:
+        return _search("(?s)^" + ".*".join(map(re2.escape, wanted.split("*"))) + "$")
+    if sign == "=":
         return lambda text: text == wanted
-    if operator == "!=":
-        return lambda text: text != wanted
-    if operator == "~":
+    if sign == "~":
         return _search(wanted)
     limit = _number(wanted)
     if limit is None:
         raise FilterError(f"'{wanted}' is not a number; < and > compare numbers")
-    return lambda text: (number := _number(text)) is not None and (number < limit if operator == "<" else number > limit)
+    is_in_order = _ORDERS[sign]
+    return lambda text: (number := _number(text)) is not None and bool(is_in_order(number, limit))
 
 
 def _search(expression: str) -> _Test:
@@ -172,12 +211,17 @@ def _path(text: str) -> list[str | int]:
     return steps
 
 
-def _field(value: bytes | None, path: list[str | int]) -> Any:
+def _document(value: bytes | None) -> Any:
     try:
-        found = exact_json.loads(value or b"", allow_nan=True)
+        return exact_json.loads(value or b"", allow_nan=True)
     except (ValueError, RecursionError):
         return _MISSING
-    for step in path:
+
+
+def _field(found: Any, path: list[str | int]) -> Any:
+    for written in path:
+        is_position = isinstance(found, list) and isinstance(written, str) and written.isdecimal()  # as in $.items.0
+        step = int(written) if is_position else written
         if isinstance(step, int):
             if not isinstance(found, list) or step >= len(found):
                 return _MISSING
