@@ -20,6 +20,12 @@ CACHED_GROUPS_MAX = 2_000
 WARN_EVERY_MS = 60_000
 BLOCKED = Trouble("queue_blocked", "see docs/guides/queues.md", after_ms=10_000, expires_ms=15_000)
 LOST = Trouble("queue_records_lost", "set share.retention.hold.enable=true for the group, or keep records for longer", expires_ms=600_000)
+EXPIRED = Trouble(
+    "queue_locks_expire",
+    "raise share.record.lock.duration.ms for the group, lower max.poll.records, or renew the locks",
+    after_ms=1_000,
+    expires_ms=300_000,
+)
 UNREADABLE = Trouble("queue_time_unreadable", "write milliseconds since 1970, or ISO 8601 with a time zone", expires_ms=600_000)
 
 

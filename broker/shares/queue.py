@@ -11,7 +11,7 @@ from broker.partition.runs import Run
 from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
 from broker.shares.acknowledgements import Acknowledgement, Verdict
-from broker.shares.context import BLOCKED, LOST, UNREADABLE, ShareContext
+from broker.shares.context import BLOCKED, EXPIRED, LOST, UNREADABLE, ShareContext
 from broker.shares.delivery import Acquired, Delivery, Demand
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs, Position
@@ -58,6 +58,7 @@ class Queue:
         self._moved_ms = 0
         self._used_ms = self._tick_ms = 0
         self._timer: Slot | None = None
+        self._has_expired_locks = False
 
     def close(self) -> None:
         self.open = False
@@ -235,11 +236,21 @@ class Queue:
         context = self._context
         if context.node.journal_full():
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; nothing was acknowledged.")
-        self.ledger.acknowledge(member, acknowledgements, self._settings(), context.clock.now_ms(), context.wall_time_ms())
+        try:
+            self.ledger.acknowledge(member, acknowledgements, self._settings(), context.clock.now_ms(), context.wall_time_ms())
+        except KafkaError as error:
+            self._maybe_report_late(error)
+            raise
         if all(one.verdict == Verdict.RENEW for one in acknowledgements):
             done(ErrorCode.NONE)
         else:
             self._changed(done)
+
+    def _maybe_report_late(self, refusal: KafkaError) -> None:
+        """A member whose lock has expired still lives, so its work was too slow. The job is done again, and its worker may never notice."""
+        if self._has_expired_locks and refusal.code == ErrorCode.INVALID_RECORD_STATE:
+            text = "share group %r finishes jobs of %s-%d after their locks of %d ms have expired; they are delivered again, and at last given up"
+            self._context.report(EXPIRED, text, self.group, self.partition.topic, self.partition.index, self._settings().lock_ms)
 
     def abandon(self, member: str) -> None:
         if self.ledger.abandon(member, self._settings(), self._context.wall_time_ms()):
@@ -292,6 +303,7 @@ class Queue:
         context, ledger = self._context, self.ledger
         now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
         if ledger.expire(self._settings(), now_ms, wall_ms):
+            self._has_expired_locks = True
             self._changed()
         ledger.end_delays(wall_ms)
         if now_ms - self._used_ms >= IDLE_MS and not self._loader.busy:

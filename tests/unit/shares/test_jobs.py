@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from broker.shares.acknowledgements import Verdict
+from broker.shares.context import EXPIRED
 from broker.shares.cutting import OpenBatch
 from broker.shares.dead_letters import ENABLE
 from broker.shares.freshness import Freshness
@@ -112,6 +113,22 @@ def test_any_batch_is_divided_whole_or_refused():
         except (IndexError, ValueError):
             continue
         assert b"".join(opened.take(offset, 1, 0)[0] for offset in opened.offsets) == batch[HEADER_BYTES:]
+
+
+def test_jobs_that_outlast_their_locks_show_in_health():
+    bench = Bench({"share.record.lock.duration.ms": "15000"})
+    member = bench.join()
+    member.fetch()
+    bench.produce(1)
+    shown = []
+    for _ in range(2):
+        assert member.fetch()
+        bench.wait(16_000)
+        assert member.acknowledge((0, 0, Verdict.ACCEPT)) == ErrorCode.INVALID_RECORD_STATE
+        base = bench.process.node.base
+        base.troubles.tick(base.clock.now_ms())
+        shown.append(EXPIRED in base.troubles.shown())
+    assert shown == [False, True]
 
 
 def grown_without_members(**settings):
