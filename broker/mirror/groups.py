@@ -2,6 +2,7 @@
 offset never replaces a newer one.
 
 An offset is limited to the end of the copy. It follows the source in both directions, but never takes back what a consumer has committed here.
+A position that was set here gives way only if the source's moves on, so a group that is reset here stays reset.
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ class GroupCopier:
         self._context = context
         self._source = source
         self._lock = asyncio.Lock()
+        self._settled: dict[str, dict[Place, int]] = {}  # by group, the source's offsets in the last round that needed nothing more
 
     async def copy(self, topics: Collection[str], last: bool) -> GroupsReport:
         """One round. `last`: before a promotion."""
@@ -59,6 +61,8 @@ class GroupCopier:
                 if failures:
                     report.failed[""] = f"some groups may be missing: {failures[0]}"
                 report.listed = [group.group_id for _, group in groups]
+                if not failures:
+                    self._settled = {name: self._settled[name] for name in report.listed if name in self._settled}
                 if groups:
                     await self._context.coordination.internal_topics.ensure(GROUPS_TOPIC)
                     ends = await self._ends(topics)
@@ -93,6 +97,7 @@ class GroupCopier:
         try:
             machine = self._context.coordination.groups.machine(name)
         except KafkaError:
+            self._settled.pop(name, None)
             return  # another node coordinates it
         try:
             committed = {place: one for place, one in (await self._source.committed(broker, group, stable=last)).items() if place in ends}
@@ -109,30 +114,45 @@ class GroupCopier:
                         raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{place[0]}-{place[1]} has no leader here")
                 if end is not None and topic is not None and not one.error_code and one.offset >= 0:
                     offsets[place] = StoredOffset(min(one.offset, end), COPIED_EPOCH, one.metadata, -1, -1, topic.topic_id)
+            settled = self._settled.setdefault(name, {})
             if group.protocol_type == SHARE:
-                stored = await _store_shares(self._context, name, offsets)
+                stored = await _store_shares(self._context, name, offsets, settled)
             else:
-                stored = await _store(machine, name, offsets, self._renewed_until_ms(last))
-            if not stored:
+                stored = await _store(machine, name, offsets, self._renewed_until_ms(last), settled)
+            if stored:
+                settled.update({place: one.offset for place, one in offsets.items()})
+            else:
                 report.running.append(name)
             report.done.append(name)
         except (SourceError, KafkaError) as error:
             report.failed[name] = str(error)
 
 
-def replaces(copied: StoredOffset, known: StoredOffset | None, renewed_until_ms: int = -1) -> bool:
+def replaces(copied: StoredOffset, known: StoredOffset | None, renewed_until_ms: int = -1, settled: int | None = None) -> bool:
+    """`settled`: the source's offset in an earlier round, if this node has seen one."""
     if known is None or known.topic_id != copied.topic_id:
         return True
     if known.leader_epoch != COPIED_EPOCH:
-        return copied.offset > known.offset
+        source_has_moved = settled is not None and copied.offset != settled
+        return source_has_moved and copied.offset > known.offset
     return known.commit_timestamp_ms <= renewed_until_ms or (copied.offset, copied.metadata) != (known.offset, known.metadata)
 
 
-async def _store(machine: GroupsMachine, group: str, offsets: Mapping[Place, StoredOffset], renewed_until_ms: int) -> bool:
+def follows_share(copied: int, known: int | None, settled: int | None) -> bool:
+    if known is None:
+        return True
+    if settled is None:
+        return copied > known
+    return copied not in (settled, known)
+
+
+async def _store(
+    machine: GroupsMachine, group: str, offsets: Mapping[Place, StoredOffset], renewed_until_ms: int, settled: Mapping[Place, int]
+) -> bool:
     """Returns False if the group has members here, and is behind the source. Raises KafkaError."""
     entry = machine.state.entries.get(group)
     known = {place: entry.offset(*place) if entry is not None else None for place in offsets}
-    changed = {place: offset for place, offset in offsets.items() if replaces(offset, known[place], renewed_until_ms)}
+    changed = {place: offset for place, offset in offsets.items() if replaces(offset, known[place], renewed_until_ms, settled.get(place))}
     if not changed:
         return True
     future: asyncio.Future[dict[Place, ErrorCode] | KafkaError] = asyncio.get_running_loop().create_future()
@@ -141,18 +161,18 @@ async def _store(machine: GroupsMachine, group: str, offsets: Mapping[Place, Sto
     if isinstance(result, KafkaError):
         if result.code != ErrorCode.UNKNOWN_MEMBER_ID:
             raise result
-        return not any(replaces(offset, known[place]) for place, offset in changed.items())
+        return not any(replaces(offset, known[place], settled=settled.get(place)) for place, offset in changed.items())
     for code in result.values():
         if code:
             raise KafkaError(code)
     return True
 
 
-async def _store_shares(context: MirrorContext, group: str, offsets: Mapping[Place, StoredOffset]) -> bool:
-    """Like `_store`, but a share group without members always follows the source: its positions do not show who has set them."""
+async def _store_shares(context: MirrorContext, group: str, offsets: Mapping[Place, StoredOffset], settled: Mapping[Place, int]) -> bool:
+    """Like `_store`, but the positions of a share group do not show who has set them. A node's first round moves them forward to the source's."""
     image = context.image()
     known = await share_offsets(context, group, [image.topics[name] for name in sorted({name for name, _ in offsets})])
-    changed = {place: one.offset for place, one in offsets.items() if one.offset != known.get(place)}
+    changed = {place: one.offset for place, one in offsets.items() if follows_share(one.offset, known.get(place), settled.get(place))}
     if not changed:
         return True
     topics = {name: image.topics[name] for name, _ in changed}

@@ -48,7 +48,10 @@ class RevertRequest(msgspec.Struct, frozen=True):
 
 
 class Reverted(msgspec.Struct):
-    """Unless `done`, try again: `lag` offsets are left, and `waiting` has other reasons. `records` counts those of all attempts."""
+    """Unless `done`, try again: `lag` offsets are left, and `waiting` has other reasons. `records` counts those of all attempts.
+
+    `left_behind`: the warnings about topics and queues that do not go back.
+    """
 
     topics: list[str]
     done: bool = False
@@ -57,6 +60,7 @@ class Reverted(msgspec.Struct):
     groups: list[str] = []
     waiting: list[str] = []
     warnings: list[str] = []
+    left_behind: list[str] = []
 
 
 class Revert:
@@ -145,6 +149,10 @@ class Revert:
         refuse_if([] if self._request.accept_loss else texts, "revert the other records with --accept-loss, which lists all such partitions first")
         self._outcome.warnings += texts
 
+    def _leave(self, texts: list[str]) -> None:
+        self._outcome.warnings += texts
+        self._outcome.left_behind += texts
+
     def _check_topics(self) -> None:
         image, mirror, outcome = self._context.image(), self._mirror, self._outcome
         check_finalized(image, RELEASE_0_3, "A revert")
@@ -174,7 +182,7 @@ class Revert:
         refuse_if([f"topic {name} was truncated or created again in the source" for name in sorted(changed)], "leave it out with --topics")
         only_here = sorted(name for name in self._context.image().topics if name not in topics and not selects(BROKERS_TOPICS, name))
         if only_here and not self._request.topics:
-            self._outcome.warnings.append(f"topics that the source lacks stay here: {', '.join(only_here)}")
+            self._leave([f"topics that the source lacks stay here: {', '.join(only_here)}"])
         return ends
 
     async def _idle_groups(self) -> tuple[dict[str, GroupOffsets], dict[str, GroupOffsets]]:
@@ -184,7 +192,7 @@ class Revert:
         busy += [f"group {name} has members in the source" for name, group in theirs.items() if group.active and name in ours]
         refuse_if(busy, "stop the consumers first")
         staying = [] if has_share_groups(self._source) else sorted(name for name, group in ours.items() if group.share)
-        self._outcome.warnings += [f"share group {name} stays here, because the source has no share groups" for name in staying]
+        self._leave([f"share group {name} stays here, because the source has no share groups" for name in staying])
         self._outcome.groups = sorted(ours.keys() - staying)
         return ours, theirs
 

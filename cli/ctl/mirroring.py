@@ -125,7 +125,9 @@ def revert(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer
     if request["cancel"]:
         return Answer(found, [f"open for writes: {names}"])
     counts = f"the source has got {counted(found['records'], 'record')}, and the offsets of {counted(len(found['groups']), 'group')}"
-    return Answer(found, [*_new_warnings(plan, found), counts, f"back in the source: {names}"])
+    lines = [*_new_warnings(plan, found), counts, f"back in the source: {names}"]
+    left_behind = found.get("left_behind", [])  # a node of 0.3.0 does not say
+    return Answer(found, lines + _marked("not complete", left_behind), Exit.FAILED if left_behind else Exit.OK)
 
 
 def _attempts(session: Session, path: str, request: Json, quiet_for: str) -> Callable[..., Json]:

@@ -246,6 +246,7 @@ def test_a_share_group_does_not_hold_up_a_revert_to_an_old_source(moved, monkeyp
     moved = moved()
     monkeypatch.setattr(Mirrors, "group_offsets", group_offsets)
     assert "share group workers stays here" in moved.attempt(dry_run=True)["warnings"][0]
+    assert "share group workers stays here" in moved.attempt(dry_run=True)["left_behind"][0]
     moved.revert()
 
 

@@ -20,7 +20,7 @@ from broker.metadata.operations.operations import (
     TopicKey,
 )
 from broker.metadata.records import AclsChanged, FeatureLevelRaised, decode_records, encode_records
-from broker.mirror.groups import replaces
+from broker.mirror.groups import follows_share, replaces
 from broker.mirror.settings import settings_of_copy
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, broker_settings
 from chronik._kafka.errors import KafkaError
@@ -136,7 +136,17 @@ def test_settings_of_a_copy():
 
 @pytest.mark.parametrize(("known", "epoch", "replaced"), [(9, COPIED_EPOCH, True), (5, COPIED_EPOCH, False), (9, -1, False), (3, 1, True)])
 def test_a_copied_offset_never_takes_back_a_local_commit(known, epoch, replaced):
-    assert replaces(StoredOffset(5, COPIED_EPOCH, "", 0), StoredOffset(known, epoch, "", 0)) == replaced
+    assert replaces(StoredOffset(5, COPIED_EPOCH, "", 0), StoredOffset(known, epoch, "", 0), settled=2) == replaced
+
+
+@pytest.mark.parametrize("settled", [None, 5])
+def test_a_group_that_is_reset_here_stays_reset_while_the_source_stands_still(settled):
+    assert not replaces(StoredOffset(5, COPIED_EPOCH, "", 0), StoredOffset(0, -1, "", 0), settled=settled)
+
+
+def test_a_share_group_follows_only_a_source_that_moves():
+    cases = [(None, 5), (0, 5), (9, 5), (9, None), (3, None), (3, 3), (9, 9)]
+    assert [follows_share(5, known, settled) for known, settled in cases] == [True, False, False, False, True, True, True]
 
 
 @pytest.mark.parametrize(
