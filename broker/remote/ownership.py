@@ -26,8 +26,8 @@ def _not_owner(action: str) -> Trouble:
 
 NOT_OWNER = _not_owner("give remote.url another prefix; or, if the other cluster is gone for good, run kraft-ctl remote take-over")
 FOREIGN = _not_owner(
-    "give remote.url another prefix; or, to replace that cluster by its backup, start all nodes with empty data directories and with "
-    "--restore-from URL --take-over"
+    "give remote.url another prefix; or, to replace that cluster by its backup, empty all data directories and run "
+    "chronik-server start --restore-from URL --take-over"
 )
 UNMOUNTED = _not_owner("mount the directory again; or, if its files are gone for good, run kraft-ctl remote take-over")
 
