@@ -6,7 +6,6 @@ Both classes are given to uvicorn as protocols, and see of it only what asyncio 
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote
@@ -18,6 +17,7 @@ from admin_api.answers import error
 from admin_api.local_token import SOCKET_CLIENT
 from admin_api.refusals import report_refusal
 from admin_api.rules import is_probe
+from wal import system
 
 CONNECTIONS_MAX = 128
 """A further connection replaces the one that has been idle longest. Only half may run other requests than probes, so a probe always finds room."""
@@ -72,7 +72,7 @@ class Connection(asyncio.Protocol):
         self._tls = _tls_of(transport)
         self._others.add(self)
         # Never refused on the Unix socket: otherwise clients of the port could make the supervisor kill this worker.
-        self._local = transport.get_extra_info("socket").family == socket.AF_UNIX
+        self._local = system.is_unix_socket(transport.get_extra_info("socket"))
         self._later(IDLE_SECONDS, self._check, 0)
         if len(self._others) > self._connections_max and not self._local:
             self._make_room()
@@ -175,6 +175,6 @@ class Upgrade(asyncio.Protocol):
         for side, name in (("client", "peername"), ("server", "sockname")):
             address = self._transport.get_extra_info(name)
             scope[side] = address[:2] if isinstance(address, tuple) else None
-        if self._transport.get_extra_info("socket").family == socket.AF_UNIX:
+        if system.is_unix_socket(self._transport.get_extra_info("socket")):
             scope["client"] = SOCKET_CLIENT
         self._take({**scope, **_tls_of(self._transport)}, data, self._transport)

@@ -10,25 +10,25 @@ import asyncio
 import json
 import logging
 import socket
-import subprocess
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import closing, suppress
 from typing import Any
 
 import msgspec
 
+from admin_api.handover import Handover
 from admin_api.view import GatewayHost
 from broker.io import audit, helper
 from broker.node.parts.refused import Refused
 from broker.partition.schemas import Question, Verdict
 from broker.security.caller import Caller
 from broker.serving.summary import summary
+from chronik import _processes as processes
 
 log = logging.getLogger("chronik_server")
 
 SEND_S, STOP_S, RETRY_S = 10.0, 2.0, 0.02
 VERDICT_S = 25.0
-DESCRIPTION_BYTES_MAX = 64 << 10
 _PUBLIC_FIELDS = ("reason", "mode", "compatibility", "compatibilityLevel")
 
 
@@ -42,8 +42,8 @@ class Gateway:
     def __init__(self, host: Callable[[], GatewayHost]) -> None:
         self.answers: dict[str, Callable[..., Awaitable[Any]]] = {"audit": _audit}
         self._host = host
-        self._process: subprocess.Popen[bytes] | None = None
-        self._channel: socket.socket | None = None
+        self._process: processes.Process | None = None
+        self._channel: Handover | None = None
         self._passing = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
         self._stopped = False
@@ -54,13 +54,14 @@ class Gateway:
         async with self._passing, asyncio.timeout(SEND_S):
             while True:
                 channel = self._channel or await self._start()
+                if channel.is_congested:
+                    await asyncio.sleep(RETRY_S)
+                    continue
                 try:
-                    socket.send_fds(channel, [message], [connection.fileno()])
+                    channel.send(connection, message)
                     return
                 except ConnectionError:
                     self._close_channel()
-                except BlockingIOError:
-                    await asyncio.sleep(RETRY_S)
 
     def judge(self, question: Question, then: Callable[[Verdict], None]) -> None:
         """Let the process check records against their schemas; see `broker.partition.schemas`."""
@@ -68,9 +69,9 @@ class Gateway:
 
     async def _judge(self, question: Question, then: Callable[[Verdict], None]) -> None:
         try:
-            own, other = socket.socketpair()
+            own, other = processes.socket_pair()
             with other:
-                reader, writer = await asyncio.open_unix_connection(sock=own)
+                reader, writer = await asyncio.open_connection(sock=own)
                 with closing(writer):
                     await self.pass_on("validation", other, {})
                     other.close()
@@ -106,17 +107,15 @@ class Gateway:
             await self._end()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _start(self) -> socket.socket:
+    async def _start(self) -> Handover:
         if self._stopped:
             raise ConnectionError("the node stops")
         await self._end()
-        own, other = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        own, other = processes.socket_pair()
         with own, other:
-            self._process = await asyncio.to_thread(helper.launch, "gateway", stdin=other.fileno())
-            channel = self._channel = own.dup()
-        channel.setblocking(False)
-        asyncio.get_running_loop().add_reader(channel.fileno(), self._receive, channel)
-        return channel
+            self._process = await asyncio.to_thread(helper.launch, "gateway", link=other)
+            self._channel = Handover(own.dup(), self._process.pid, self._receive, self._report_end)
+        return self._channel
 
     async def _end(self) -> None:
         """The process ends when its channel is closed."""
@@ -127,30 +126,22 @@ class Gateway:
 
     def _close_channel(self) -> None:
         if self._channel is not None:
-            asyncio.get_running_loop().remove_reader(self._channel.fileno())
             self._channel.close()
             self._channel = None
 
-    def _receive(self, channel: socket.socket) -> None:
-        try:
-            data, descriptors, _, _ = socket.recv_fds(channel, DESCRIPTION_BYTES_MAX, 1)
-        except BlockingIOError:
-            return
-        except ConnectionError:
-            data, descriptors = b"", []
-        if not data:
-            log.error("the gateway process has ended; it starts again with the next request")
-            self._close_channel()
-        elif descriptors:
-            end, wanted = socket.socket(fileno=descriptors[0]), json.loads(data)
-            end.set_inheritable(False)
-            if "question" in wanted:
-                self._spawn(self._answer(end, wanted["node"], wanted["question"]))
-            else:
-                self._spawn(self._host().connect(end, wanted["node"], msgspec.convert(wanted["caller"], Caller)))
+    def _report_end(self) -> None:
+        log.error("the gateway process has ended; it starts again with the next request")
+        self._close_channel()
+
+    def _receive(self, end: socket.socket, description: bytes) -> None:
+        wanted = json.loads(description)
+        if "question" in wanted:
+            self._spawn(self._answer(end, wanted["node"], wanted["question"]))
+        else:
+            self._spawn(self._host().connect(end, wanted["node"], msgspec.convert(wanted["caller"], Caller)))
 
     async def _answer(self, end: socket.socket, node: int, question: str) -> None:
-        reader, writer = await asyncio.open_unix_connection(sock=end)
+        reader, writer = await asyncio.open_connection(sock=end)
         with closing(writer), suppress(OSError):  # the process no longer waits
             arguments = json.loads(await reader.read())
             try:

@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
+from wal import system
+
 FILE = "admin.header"
 """Contains a whole header, for `curl -H @FILE`: other users could see a token on a command line."""
 HEADER = "Chronik-Token-File"
@@ -57,7 +59,7 @@ def proof_for(connection: socket.socket, named: str) -> str:
     if not here or os.path.basename(path) != FILE or not os.path.isfile(path):
         return ""
     try:
-        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        with open(os.open(path, os.O_RDONLY | system.NO_TRAPS), "rb") as file:
             found = _CONTENT.fullmatch(file.read(200) or b"")
     except OSError:
         return ""  # the refusal says who can read it

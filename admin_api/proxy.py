@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Mapping
 from contextlib import closing
 from functools import partial
@@ -18,6 +17,7 @@ from admin_api.answers import error
 from admin_api.connections import CONNECTIONS_MAX
 from admin_api.gateway import Gateway
 from admin_api.refusals import report_refusal
+from chronik import _processes as processes
 
 REQUESTS_MAX = CONNECTIONS_MAX // 4
 """Half of the requests that the port runs at a time. The others are left for metrics and commands."""
@@ -60,8 +60,8 @@ class Proxy:
 
     async def _exchange(self, body: bytes, handover: Mapping[str, Any], scope: Scope, receive: Receive, send: Send) -> None:
         """If the process ends during a response, the connection is closed, so that the client sees that something is missing."""
-        own, other = socket.socketpair()
-        reader, writer = await asyncio.open_unix_connection(sock=own)
+        own, other = processes.socket_pair()
+        reader, writer = await asyncio.open_connection(sock=own)
         http = h11.Connection(h11.CLIENT)
         writer.write(_request(http, scope, body))
         disconnected = asyncio.ensure_future(receive())
@@ -69,7 +69,7 @@ class Proxy:
         started = False
         try:
             with closing(other):
-                await self._gateway.pass_on(self._service, other, handover)
+                await self._gateway.pass_on(self._service, other, {**handover, "forwarded": True})
             while not isinstance(event := http.next_event(), h11.EndOfMessage):
                 if isinstance(event, h11.Response):
                     started = True

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 
-from wal.system import close_when_stuck
+from chronik import _processes as processes
+from wal.system import close_when_stuck, is_unix_socket
 
 STUCK_MS = 60_000
 """A client that reads nothing for so long loses its connection."""
@@ -39,14 +39,14 @@ async def detach(transport: asyncio.Transport) -> socket.socket:
     if transport.is_closing():
         raise ConnectionResetError
     outer = transport.get_extra_info("socket")
-    if outer.family != socket.AF_UNIX:
+    if not is_unix_socket(outer):
         close_when_stuck(outer, STUCK_MS)
     if transport.get_extra_info("ssl_object") is None:
-        connection = socket.socket(fileno=os.dup(outer.fileno()))
+        connection = socket.socket(fileno=socket.dup(outer.fileno()))
         transport.abort()  # closes only its own descriptor
         return connection
-    own, other = socket.socketpair()
-    inner, _ = await asyncio.get_running_loop().create_unix_connection(lambda: _Forward(transport), sock=own)
+    own, other = processes.socket_pair()
+    inner, _ = await asyncio.get_running_loop().create_connection(lambda: _Forward(transport), sock=own)
     if transport.is_closing():
         inner.close()
     else:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from admin_api.gateway import Gateway
 from admin_api.local_token import LocalToken
 from admin_api.registry import serve_registry, serve_rest_proxy
+from wal import system
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -159,11 +159,8 @@ async def _save(token: LocalToken) -> None:
 
 async def _postpone(listeners: list[socket.socket], busy: Callable[[], bool]) -> None:
     """Wait while the process is busy and no client has connected, at most POSTPONE_SECONDS."""
-    connections = select.poll()
-    for listener in listeners:
-        connections.register(listener, select.POLLIN)
     for _ in range(round(POSTPONE_SECONDS / POSTPONE_STEP_SECONDS)):
-        if not busy() or connections.poll(0):
+        if not busy() or any(map(system.is_readable, listeners)):
             return
         await asyncio.sleep(POSTPONE_STEP_SECONDS)
 

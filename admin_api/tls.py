@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 import ssl
 import sys
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from typing import Any
 
 from broker.config import TlsConfig
 from broker.network.tls import Certificates, Handshakes
+from wal import system
 
 log = logging.getLogger("chronik_server")
 
@@ -37,7 +37,7 @@ class TlsPort:
         return _Opening(partial(self._open, partial(create, **options)))
 
     def _open(self, create: Callable[[], Any], transport: asyncio.Transport) -> None:
-        if transport.get_extra_info("socket").family == socket.AF_UNIX:
+        if system.is_unix_socket(transport.get_extra_info("socket")):
             protocol = create()
             transport.set_protocol(protocol)
             protocol.connection_made(transport)

@@ -1,7 +1,7 @@
 """`chronik-server dev`: runs a cluster as local processes, by default on loopback.
 
 Chooses ports, writes the configuration files, starts the processes and watches them. A node that crashes is reported and stays down, unless --restart
-is given. The nodes stop with this process, even if it is killed. One asyncio loop, no threads.
+is given. The nodes stop with this process, even if it is killed. One asyncio loop.
 """
 
 from __future__ import annotations
@@ -9,21 +9,23 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
+import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import BinaryIO
 
 import chronik
+from chronik import _processes as processes
 from cli.config import ConfigError
 from cli.config.keys import KEYS
 from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
 from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
 from cli.testing.ports import Reservation
+from wal import system
 
 HOST = "127.0.0.1"
 PORT_STEP = 10
@@ -121,6 +123,8 @@ def make_plans(options: DevOptions) -> list[NodePlan]:
         raise ConfigError([f"--nodes is {options.nodes}, but must be from 1 to {NODES_MAX}"])
     if not 1 <= options.workers <= WORKERS_MAX:
         raise ConfigError([f"--workers is {options.workers}, but must be from 1 to {WORKERS_MAX}"])
+    if options.workers > 1 and not system.LINUX:
+        raise ConfigError([f"--workers is {options.workers}, but workers need Linux; leave it out, and choose more nodes with --nodes"])
     root = options.data_dir.absolute()
     plans = [
         NodePlan(
@@ -202,7 +206,7 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
             else []
         ),
         "[remote]",
-        f"url = {json.dumps(f'file://{plan.directory.parent}/bucket', ensure_ascii=False)}",
+        f"url = {json.dumps(system.file_url(plan.directory.parent / 'bucket'), ensure_ascii=False)}",
         "",
         "[kafka]",
         *(f"{json.dumps(name)} = {json.dumps(value)}" for name, value in sorted(kafka.items())),
@@ -245,7 +249,7 @@ class Node:
     def __init__(self, plan: NodePlan, command: Command, env: Mapping[str, str]) -> None:
         self.plan = plan
         self.ready = asyncio.Event()
-        self.process: asyncio.subprocess.Process | None = None
+        self.process: processes.Process | None = None
         self._command = command
         self._env = env
 
@@ -258,36 +262,31 @@ class Node:
         return self.process is not None and self.process.returncode is None
 
     async def start(self) -> None:
-        """Start the process; its output is appended to its log file. The node writes to a pipe when it is ready."""
+        """Start the process; its output is appended to its log file."""
+        loop = asyncio.get_running_loop()
         self.ready = asyncio.Event()
-        reading, writing = os.pipe()
-        try:
-            with _open_log(self.plan.log_path) as log:
-                self.process = await asyncio.create_subprocess_exec(
-                    *self._command(self.plan),
-                    stdin=asyncio.subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    pass_fds=(writing,),
-                    start_new_session=True,  # Ctrl-C must reach this command only, which then stops the nodes
-                    env={**self._env, "CHRONIK_READY_FD": str(writing), "CHRONIK_PARENT_PID": str(os.getpid())},
-                )
-        except BaseException:
-            os.close(reading)
-            raise
-        finally:
-            os.close(writing)
-        asyncio.get_running_loop().add_reader(reading, self._on_pipe, reading, self.ready)
+        with _open_log(self.plan.log_path) as log:
+            self.process, reports = processes.start_server(self._command(self.plan), log, self._env)
+        self._ended = processes.when_ended(self.process, loop)
+        loop.add_reader(reports, self._on_report, reports, self.ready)
 
-    def _on_pipe(self, reading: int, ready: asyncio.Event) -> None:
-        if os.read(reading, 64):
-            ready.set()
-        asyncio.get_running_loop().remove_reader(reading)
-        os.close(reading)
+    def _on_report(self, reports: socket.socket, ready: asyncio.Event) -> None:
+        asyncio.get_running_loop().remove_reader(reports)
+        with reports, suppress(ConnectionError):
+            if reports.recv(64):
+                ready.set()
 
-    def send(self, number: signal.Signals) -> None:
-        if self.process is not None and self.process.returncode is None:
-            self.process.send_signal(number)
+    async def wait(self) -> int:
+        """The exit code of the process. Call it after `start`."""
+        return await asyncio.shield(self._ended)
+
+    def terminate(self) -> None:
+        if self.process is not None:
+            self.process.terminate()
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
 
     def last_error(self) -> str:
         """The last error line of the log, else its last line."""
@@ -322,8 +321,7 @@ class DevCluster:
     async def run(self) -> int:
         """Start all nodes, print when they are ready, and watch them until a signal. Returns the exit code."""
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self.stop)
+        processes.on_stop_signals(loop, lambda _: self.stop())
         started = loop.time()
         try:
             self._prepare()
@@ -376,7 +374,7 @@ class DevCluster:
         """Wait until every node is ready. The start fails if a node exits or the time limit is reached."""
         waits = [asyncio.ensure_future(node.ready.wait()) for node in self.nodes]
         ready = asyncio.ensure_future(asyncio.wait(waits))
-        ended = {asyncio.ensure_future(node.process.wait()): node for node in self.nodes if node.process is not None}
+        ended = {asyncio.ensure_future(node.wait()): node for node in self.nodes if node.process is not None}
         stop = asyncio.ensure_future(self._stop.wait())
         done, _ = await asyncio.wait([ready, stop, *ended], timeout=self._options.ready_seconds, return_when=asyncio.FIRST_COMPLETED)
         for task in (ready, stop, *waits, *ended):
@@ -449,7 +447,7 @@ class DevCluster:
         pause = RESTART_SECONDS
         while node.process is not None:
             since = loop.time()
-            code = await node.process.wait()
+            code = await node.wait()
             if self._stop.is_set():
                 return
             place = f"node {node.plan.node_id} (pid {node.pid})"
@@ -469,8 +467,8 @@ class DevCluster:
         if not running:
             return
         for node in running:
-            node.send(signal.SIGTERM)
-        waits = [asyncio.ensure_future(node.process.wait()) for node in running if node.process is not None]
+            node.terminate()
+        waits = [asyncio.ensure_future(node.wait()) for node in running if node.process is not None]
         killed = asyncio.ensure_future(self._kill.wait())
         everyone = asyncio.ensure_future(asyncio.wait(waits))
         await asyncio.wait([everyone, killed], timeout=STOP_SECONDS, return_when=asyncio.FIRST_COMPLETED)
@@ -478,7 +476,7 @@ class DevCluster:
         for node in running:
             if node.running:
                 self._print(f"node {node.plan.node_id} (pid {node.pid}) did not stop in time; killing it. Log: {shown(node.plan.log_path)}")
-                node.send(signal.SIGKILL)
+                node.kill()
         await everyone
 
     def _print(self, text: str) -> None:
@@ -490,4 +488,5 @@ def run(options: DevOptions) -> int:
     cluster = DevCluster(options)
     if options.restore_from is not None:
         cluster.restore(options.restore_from, options.allow_partial)
-    return asyncio.run(cluster.run())
+    with asyncio.Runner(loop_factory=system.standard_loop) as runner:
+        return runner.run(cluster.run())

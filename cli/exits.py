@@ -6,7 +6,6 @@ An error that the user can cause or solve is printed as one line, without a trac
 from __future__ import annotations
 
 import errno
-import shlex
 import signal
 import socket
 import sys
@@ -15,9 +14,11 @@ from enum import IntEnum
 from pathlib import Path
 
 import chronik
+from chronik import _processes as processes
 from chronik._base.address import AddressError
 from chronik._base.errors import UNREADABLE, DamageError, DataDirectoryError, DiskFullError, FlushError, InvariantError
 from chronik._kafka.errors import TlsError
+from wal import system
 
 
 class Exit(IntEnum):
@@ -56,12 +57,12 @@ def next_command(*arguments: str) -> str:
     import shutil  # slow to import, and needed only for messages
 
     script = Path(sys.argv[0]).absolute()
-    if script.name != "chronik-server":
-        script = Path(sys.executable).with_name("chronik-server")
+    if script.name != system.program_name("chronik-server"):
+        script = Path(sys.executable).with_name(system.program_name("chronik-server"))
     if not script.exists():
-        return shlex.join([*chronik.program(), *arguments])
+        return system.command_line([*chronik.program(), *arguments])
     found = shutil.which(script.name)
-    return shlex.join([script.name if found and Path(found).samefile(script) else shown(script), *arguments])
+    return system.command_line([script.name if found and Path(found).samefile(script) else shown(script), *arguments])
 
 
 def describe_exit(code: int) -> str:
@@ -72,7 +73,7 @@ def describe_exit(code: int) -> str:
             name = signal.Signals(number).name
         except ValueError:
             name = f"signal {number}"
-        hint = "; possibly by the system, for lack of memory" if number == signal.SIGKILL else ""
+        hint = "; possibly by the system, for lack of memory" if number == processes.KILL else ""
         return f"killed by {name} (exit code {128 + number}){hint}"
     meanings = {
         Exit.OK: "normal shutdown",
@@ -105,7 +106,7 @@ def check_port(host: str, port: int, flag: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            system.allow_rebinding(probe)
             probe.bind((host, port))
     except socket.gaierror as error:
         raise StartError(Exit.USAGE, f"Address {host} cannot be resolved: {error.strerror}; bind 0.0.0.0 or an address of this machine") from error

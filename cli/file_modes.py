@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import re
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from broker.config import NodeConfig
+from wal import system
 
 _OWN = re.compile(r"journal|wal|trash|snapshots|quarantine|rewriting|(checkpoint|catalog)_\d+|snapshot_\d+\.snap|diagnostics\.tar\.gz|format.*")
 
@@ -27,7 +29,7 @@ def writing_as_the_node(data_dir: Path) -> Iterator[None]:
     journal = data_dir / "journal"  # the directory itself may be a mount point that belongs to root
     with ExitStack() as restore, ExitStack() as user:
         restore.callback(os.umask, restrict_new_files())
-        if os.geteuid() == 0 and os.path.isdir(journal):
+        if sys.platform != "win32" and os.geteuid() == 0 and os.path.isdir(journal):
             owner = journal.stat()
             user.callback(os.setegid, os.getegid())
             os.setegid(owner.st_gid)
@@ -43,6 +45,8 @@ def restrict_existing_files(config: NodeConfig) -> Iterator[str]:
 
     A closed folder covers all files in it. The directories that the user has named keep their modes, because others may use them, too.
     """
+    if system.WINDOWS:  # files have no modes there; they inherit the rights of their folder
+        return
     for directory in (config.data_dir, config.storage.snapshot_dir):
         for path in directory.glob("*"):
             try:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from broker.io import interpreter
 from cli.output import discard_output
+from wal import system
 
 START_FLAGS = {
     "--kafka-port": "kafka_port",
@@ -62,6 +63,11 @@ def _run(arguments: Sequence[str]) -> int:
         from cli.testing.helper import serve
 
         return serve()
+    if list(arguments) == ["testing", "--node"]:
+        from chronik._processes import run_started
+        from cli.testing.node import run_test_node
+
+        return run_started(run_test_node)
     if arguments[0] == "compact" and len(arguments) == 3:
         from cli import compact
 
@@ -98,6 +104,7 @@ def _run(arguments: Sequence[str]) -> int:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a command and exit with its code."""
     interpreter.pause_collector()
+    system.use_utf8()
     from cli.config import ConfigError
     from cli.exits import Exit, StartError
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -64,8 +65,9 @@ class PacedFile(RealFile):
 
     def pread(self, length: int, position: int) -> bytes:
         slow, read, end = self._pace.slow, super().pread, position + length
-        with suppress(AttributeError, OSError):
-            os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM if slow else os.POSIX_FADV_NORMAL)
+        if sys.platform == "linux":
+            with suppress(AttributeError, OSError):
+                os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM if slow else os.POSIX_FADV_NORMAL)
         if not slow:
             return read(length, position)
         return b"".join([read(min(READ_BYTES, end - start), start) for start in range(position, end, READ_BYTES)])
@@ -90,6 +92,9 @@ class PacedFileSystem(RealFileSystem):
 def paced() -> Iterator[Pace]:
     """Interrupt the main thread of a process with a low priority for rests. A timer does this, because steps of work can have any length."""
     pace = Pace(os.cpu_count() or 1, foreground_seconds, time.monotonic())
+    if sys.platform == "win32":  # it has no such timer; the low priority has to do
+        yield pace
+        return
 
     def rest(_number: int, _frame: object) -> None:
         rest_s, work_s = pace.next(time.monotonic())

@@ -15,6 +15,7 @@ from cli.config import ConfigError, Settings, node_config
 from cli.exits import StartError, check_port
 from cli.start import check_directory, check_not_kafkas, has_workers
 from cli.worker_directories import check_volume, with_data
+from wal import system
 
 
 def check_machine(settings: Settings) -> None:
@@ -43,7 +44,7 @@ def _check_data(settings: Settings, config: NodeConfig) -> None:
     if not os.path.isdir(place):
         raise ConfigError([f"data_dir {config.data_dir} is not usable: {place} is not a directory"])
     if not os.access(place, os.W_OK | os.X_OK):
-        settings.warnings.append(f"user id {os.getuid()} cannot write to {place}, so the node starts only as another user; check again as that user")
+        settings.warnings.append(f"{system.user()} cannot write to {place}, so the node starts only as another user; check again as that user")
         return
     check_directory(config.data_dir)
     if has_workers(config):

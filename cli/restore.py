@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 
 import msgspec
 
@@ -27,6 +26,7 @@ from cli.config.kafka_directories import has_data, mark
 from cli.exits import Exit, StartError
 from cli.restore_seeds import wait_for_empty_seeds
 from cli.start import check_not_kafkas, prepare_directory
+from wal import system
 from wal.filesystem import RealFileSystem
 from wal.logs.directory import mark_for_ranges
 from wal.logs.store import WalStore
@@ -53,7 +53,7 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
         print(f"Node {creator} restores the backup if it has --restore-from; this node only joins it.", file=sys.stderr)
         return
     if has_data(directory):
-        if report.exists() and report.read_text().startswith(heading):
+        if report.exists() and report.read_text("utf-8").startswith(heading):
             return
         raise StartError(Exit.DATA_DIRECTORY, f"--restore-from needs an empty data directory, but {directory} has data; choose another or empty it")
     if config.remote.url.rstrip("/") == url.rstrip("/") and not takes_over:
@@ -64,7 +64,7 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
     file_modes.restrict_new_files()
     prepare_directory(config)
     try:
-        if url.startswith("file://") and not Path(url.removeprefix("file://")).is_dir():
+        if url.startswith("file://") and not system.path_of_url(url).is_dir():
             raise BackupError(f"{url} is not a directory")
         bucket = open_bucket(replace(config.remote, url=url))
         archive = Archive(bucket)
@@ -82,13 +82,13 @@ def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool
         if config.kafka_setup:
             mark(directory)
         prefixes = _fill(config, archive, manifest, cluster_id, claim, losses := Losses(allows_partial))
-        report.write_text(heading + describe(manifest, prefixes, takes_over, losses.lines, skipped))
+        report.write_text(heading + describe(manifest, prefixes, takes_over, losses.lines, skipped), "utf-8")
     except (BackupError, BucketError, WalError, OSError) as error:
         advice = f"; empty {directory} before the next attempt" if has_data(directory) else ""
         if isinstance(error, Damaged) and not allows_partial:
             advice += ". If the object cannot be repaired, --allow-partial restores the rest, with another remote.url and without --take-over"
         raise StartError(Exit.UNEXPECTED, f"the restore has failed: {error}{advice}") from error
-    print(report.read_text(), end="", file=sys.stderr)
+    print(report.read_text("utf-8"), end="", file=sys.stderr)
 
 
 def _newest(archive: Archive, allows_partial: bool) -> tuple[Manifest, list[str]]:

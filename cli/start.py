@@ -6,6 +6,7 @@ Sets up logging, memory allocator, data directory, ports, event loop and signals
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import os
 import signal
 import socket
@@ -21,12 +22,14 @@ from broker.io.machine import memory_budget_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import how_to_run_compiled, is_interpreted_by_choice, running
+from chronik import _processes as processes
+from chronik._base.address import host_of
 from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
-from cli.exits import Exit, StartError, check_port, explain
+from cli.exits import Exit, StartError, check_port, explain, next_command
 from cli.worker_directories import with_data
+from wal import system
 from wal.settings import WalSettings
-from wal.system import signal_when_parent_ends
 
 RunNode = Callable[..., Coroutine[Any, Any, int]]
 
@@ -48,6 +51,7 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
         interpreter.pause_collector()
         interpreter.switch_threads_after()
         follows = _follow_parent()
+        check_system(config)
         _log_hot_modules(is_server=not follows and run_node is None)
         file_modes.restrict_new_files()
         check_not_kafkas(config.data_dir)
@@ -67,7 +71,7 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
 
             Certificates(tls)  # before the node joins: nobody could connect to it
         code = _run_loop(config, run_node, on_ready)
-        return _start_again() if code < 0 else code  # broker.node.node.RESTART
+        return _start_again(follows) if code < 0 else code  # broker.node.node.RESTART
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
     except BaseException as error:  # every error that stops the node becomes an exit code here
@@ -121,7 +125,7 @@ def _start_audit_log(config: NodeConfig) -> None:
             Path(config.audit.file).parent.mkdir(parents=True, exist_ok=True)
         audit.start(config.audit, config.node_id)
     except OSError as error:
-        text = f"audit.file {config.audit.file} cannot be written: {error.strerror}; make it writable for user id {os.getuid()}, or choose another"
+        text = f"audit.file {config.audit.file} cannot be written: {error.strerror}; make it writable for {system.user()}, or choose another"
         raise StartError(Exit.USAGE, text) from error
 
 
@@ -129,14 +133,14 @@ def _budget_bytes(config: NodeConfig) -> int:
     return memory_budget_bytes(int_setting(static_settings(config), "queued.max.request.bytes"), WalSettings().memory_limit)
 
 
-def _start_again() -> NoReturn:
+def _start_again(follows_parent: bool) -> NoReturn:
     """Replace this process by a new one with the same id and command line. It runs a newly installed version.
 
     A node reads its configuration again. A worker keeps that of its supervisor.
     """
     logs.logger(logs.SERVER).info("Stopped; starting again")
     audit.stop()
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+    processes.start_again(follows_parent)
 
 
 def has_workers(config: NodeConfig) -> bool:
@@ -144,6 +148,26 @@ def has_workers(config: NodeConfig) -> bool:
     partitions have replicas there."""
     several = config.workers.count != "1" or max(config.workers.min, config.workers.max) > 1
     return config.worker is None and (several or with_data(config.data_dir) > 1)
+
+
+def check_system(config: NodeConfig) -> None:
+    """Other systems than Linux are for development and tests on one machine. Raises StartError."""
+    if system.LINUX:
+        return
+    if has_workers(config):
+        raise StartError(Exit.USAGE, "Workers need Linux; start this node without --workers and the keys of [workers], with data of one worker")
+    remote = [seed.address for seed in config.seeds if not _is_loopback(host_of(seed.address))]
+    if config.cluster_enabled and remote:
+        text = f"A cluster of several machines needs Linux, and the seed {remote[0]} is no loopback address"
+        raise StartError(Exit.USAGE, f"{text}; for several nodes on this machine run: {next_command('dev')}")
+    logs.logger(logs.SERVER).warning("On this system Chronik is for development and tests; production needs Linux")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def prepare_directory(config: NodeConfig) -> None:
@@ -173,7 +197,7 @@ def check_directory(directory: Path) -> None:
 
 
 def _unusable(directory: Path, why: str) -> StartError:
-    text = f"Data directory {directory} is not usable: {why}; make it writable for user id {os.getuid()} or choose another with --data-dir"
+    text = f"Data directory {directory} is not usable: {why}; make it writable for {system.user()} or choose another with --data-dir"
     return StartError(Exit.DATA_DIRECTORY, text)
 
 
@@ -196,7 +220,7 @@ def _run_loop(config: NodeConfig, run_node: RunNode | None, on_ready: Callable[[
 
         run_node = node.run_node
 
-    loop_factory: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop
+    loop_factory: Callable[[], asyncio.AbstractEventLoop] = system.standard_loop
     try:
         import uvloop
     except ImportError:
@@ -236,8 +260,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[
         log.info("%s received, stopping", name)
         task.cancel()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop, number.name)
+    processes.on_stop_signals(loop, stop)
     try:
         return await task
     except asyncio.CancelledError:
@@ -249,16 +272,13 @@ def _listeners(config: NodeConfig) -> tuple[int, str, int, str, int]:
 
 
 def notify_ready() -> None:
-    """Report readiness to systemd (NOTIFY_SOCKET, Type=notify) and to `chronik-server dev` (CHRONIK_READY_FD, a pipe)."""
-    ready_fd = os.environ.pop("CHRONIK_READY_FD", "")
-    if ready_fd.isdecimal():
-        try:
-            os.write(int(ready_fd), b"ready\n")
-            os.close(int(ready_fd))
-        except OSError as error:
-            logs.logger(logs.SERVER).debug("the process that started this node no longer waits for it: %s", error)
+    """Report readiness to systemd (NOTIFY_SOCKET, Type=notify) and to `chronik-server dev`."""
+    try:
+        processes.report_ready()
+    except OSError as error:
+        logs.logger(logs.SERVER).debug("the process that started this node no longer waits for it: %s", error)
     address = os.environ.get("NOTIFY_SOCKET", "")
-    if address:
+    if address and sys.platform == "linux":
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
                 notify.connect("\0" + address[1:] if address.startswith("@") else address)
@@ -268,14 +288,14 @@ def notify_ready() -> None:
 
 
 def _follow_parent() -> bool:
-    """Stop this node when the `dev` command that started it ends, even by SIGKILL. Linux only; elsewhere `dev` stops its nodes itself.
+    """Stop this node when the `dev` command that started it ends, even by SIGKILL.
 
     Returns whether there is such a command.
     """
-    parent = os.environ.pop("CHRONIK_PARENT_PID", "")
+    parent = os.environ.pop(processes.PARENT_VARIABLE, "")
     if not parent.isdecimal():
         return False
-    signal_when_parent_ends(signal.SIGTERM)
+    processes.signal_when_parent_ends(signal.SIGTERM)
     if os.getppid() != int(parent):
         raise StartError(Exit.USAGE, "The dev command that started this node has ended; start it again")
     return True

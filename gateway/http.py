@@ -57,7 +57,7 @@ class HttpServer:
     async def open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
         """With "tls" in `handover`, the fields of a TlsConfig, the connection begins with a handshake."""
         protocol: Callable[..., asyncio.Protocol] = self._config.http_protocol_class
-        if connection.family != socket.AF_UNIX:  # the admin port has applied the limits to the requests that it forwards
+        if not handover.get("forwarded"):  # the admin port has applied the limits to the requests that it forwards
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._limited is None:
                 limited = await asyncio.to_thread(self._with_limits)

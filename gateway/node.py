@@ -10,9 +10,11 @@ from typing import Any
 
 import msgspec
 
+from admin_api.handover import Handover
 from broker.node.parts.refused import Refused
 from broker.security.acls import CLUSTER_NAME, OPERATIONS
 from broker.security.caller import Caller
+from chronik import _processes as processes
 from chronik._kafka.client.client import Client
 from chronik._kafka.client.connection import Connection
 from chronik._kafka.security.acls import Operation, Resource
@@ -25,9 +27,9 @@ ANSWER_S = 40.0
 
 
 class Node:
-    """`channel`: the socket to `admin_api.gateway`."""
+    """`channel`: the link to `admin_api.gateway`."""
 
-    def __init__(self, channel: socket.socket, node_id: int) -> None:
+    def __init__(self, channel: Handover, node_id: int) -> None:
         self.node_id = node_id
         self._channel = channel
 
@@ -89,9 +91,9 @@ class Node:
 
     def open(self, description: Mapping[str, Any], seconds: float) -> socket.socket:
         """A socket whose other end the node has."""
-        own, other = socket.socketpair()
+        own, other = processes.socket_pair()
         with other:
-            socket.send_fds(self._channel, [msgspec.json.encode(description)], [other.fileno()])
+            self._channel.send(other, msgspec.json.encode(description))
         own.settimeout(seconds)
         return own
 

@@ -10,16 +10,18 @@ import asyncio
 import json
 import logging
 import os
-import select
 import socket
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from admin_api.handover import Handover
 from broker.io.helper import become_helper
 from broker.io.interpreter import switch_threads_after
 from broker.node.health.error_watch import ErrorWatch
+from chronik import _processes as processes
 from gateway.http import HttpServer
 from gateway.node import Node
+from wal import system
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -31,7 +33,6 @@ log = logging.getLogger("chronik_server")
 
 SWITCH_SECONDS = 0.05
 """For the live feed. Each thread that waits for Python's lock wakes up so often, and a new record makes hundreds wait."""
-HANDOVER_BYTES_MAX = 1 << 20
 
 
 class Services:
@@ -88,29 +89,20 @@ class Services:
 
 
 class Server:
-    """Takes connections from the node's socket. The socket stays blocking, because threads send on it."""
+    """Takes connections from the node's link."""
 
-    def __init__(self, channel: socket.socket) -> None:
-        self._channel = channel
+    def __init__(self, link: socket.socket) -> None:
+        self._channel = Handover(link, os.getppid(), self._take, self._end)
         self._services: Services | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._readable = select.poll()
-        self._readable.register(channel, select.POLLIN)
-        asyncio.get_running_loop().add_reader(channel, self._take_all)
 
-    def _take_all(self) -> None:
-        """When another node fails, hundreds of its clients arrive at once. One per turn of a busy loop would take minutes."""
-        while self._readable.poll(0):
-            try:
-                data, descriptors, _, _ = socket.recv_fds(self._channel, HANDOVER_BYTES_MAX, 1)
-            except ConnectionError:
-                data = b""
-            if not data:
-                os._exit(0)  # the node has ended; its clients continue on another one
-            if descriptors:
-                task = asyncio.ensure_future(self._open(socket.socket(fileno=descriptors[0]), json.loads(data)))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+    def _take(self, connection: socket.socket, description: bytes) -> None:
+        task = asyncio.ensure_future(self._open(connection, json.loads(description)))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _end(self) -> None:
+        os._exit(0)  # the node has ended; its clients continue on another one
 
     async def _open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
         if self._services is None:
@@ -126,14 +118,14 @@ class Server:
 
 
 def run() -> int:
-    """Serve until the node ends. Its socket is the standard input."""
+    """Serve until the node ends."""
     become_helper()
 
     async def serve() -> None:
-        server = Server(socket.socket(fileno=os.dup(0)))
+        server = Server(processes.inherited_link())
         await asyncio.get_running_loop().create_future()
         del server
 
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+    with asyncio.Runner(loop_factory=system.standard_loop) as runner:
         runner.run(serve())
     return 0

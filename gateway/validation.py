@@ -43,7 +43,7 @@ class Validator:
         self._forget_at_s = 0.0
 
     async def open(self, connection: socket.socket) -> None:
-        reader, writer = await asyncio.open_unix_connection(sock=connection)
+        reader, writer = await asyncio.open_connection(sock=connection)
         with closing(writer):
             question = msgspec.msgpack.decode(await reader.read(), type=Question)
             writer.write(msgspec.msgpack.encode(await asyncio.get_running_loop().run_in_executor(self._threads, self.judge, question)))

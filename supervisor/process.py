@@ -21,6 +21,7 @@ from pathlib import Path
 
 import psutil
 
+from chronik._processes import POLL_S
 from wal import system
 
 log = logging.getLogger("chronik_server")
@@ -107,7 +108,7 @@ class WorkerProcess:
 
     def _poll(self, process: psutil.Process) -> None:
         if _runs(process) if self._child is None else self._child.poll() is None:
-            self._loop.call_later(system.PROCESS_POLL_S, self._poll, process)
+            self._loop.call_later(POLL_S, self._poll, process)
         else:
             self._polled = None
             self.ended.set()

@@ -9,13 +9,14 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import mmap
+import sys
 
 HUGE_PAGE_BYTES = 2 << 20
 
 
 def aligned_buffer(size_bytes: int) -> memoryview:
     """Return `size_bytes` zeros that begin at a page boundary. From half a huge page on they are in huge pages, if the kernel provides them."""
-    if size_bytes < HUGE_PAGE_BYTES // 2 or not hasattr(mmap, "MADV_HUGEPAGE"):
+    if sys.platform != "linux" or size_bytes < HUGE_PAGE_BYTES // 2 or not hasattr(mmap, "MADV_HUGEPAGE"):
         return memoryview(mmap.mmap(-1, size_bytes))
     length = size_bytes + -size_bytes % HUGE_PAGE_BYTES
     # Only private and aligned memory gets huge pages. The rest of the mapping is never touched, so it takes no memory.

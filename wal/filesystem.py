@@ -7,8 +7,8 @@ caches or buffers. `File` objects may be used from any thread, but only one thre
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
+import sys
 from typing import Protocol
 
 from chronik._base.errors import DataDirectoryError, DiskFullError
@@ -87,7 +87,7 @@ class FileSystem(Protocol):
 
 def parent(path: str) -> str:
     """The parent directory of `path`."""
-    return path.rpartition("/")[0] or "/"
+    return path.replace(os.sep, "/").rpartition("/")[0] or "/"
 
 
 def check_space(fs: FileSystem, path: str, needed_bytes: int, purpose: str) -> None:
@@ -138,7 +138,7 @@ class RealFile:
 
     def pread(self, length: int, position: int) -> bytes:
         try:
-            data = os.pread(self.fd, length, position)
+            data = system.pread(self.fd, length, position)
         except OSError as error:
             error.filename = self.path  # the system reports only a number
             raise
@@ -147,7 +147,7 @@ class RealFile:
         parts = [data]
         got = len(data)
         while got < length:
-            data = os.pread(self.fd, length - got, position + got)
+            data = system.pread(self.fd, length - got, position + got)
             if not data:
                 break
             parts.append(data)
@@ -156,14 +156,14 @@ class RealFile:
 
     def pwrite(self, data: Buffer, position: int) -> None:
         length = len(data)
-        written = os.pwrite(self.fd, data, position)
+        written = system.pwrite(self.fd, data, position)
         if written == length:
             return
         view = memoryview(data)
         while written < length:
             if written == 0 or (self.direct and written % BLOCK_BYTES):
                 raise OSError(errno.EIO, f"short write of {written} of {length} bytes at {position}", self.path)
-            more = os.pwrite(self.fd, view[written:], position + written)
+            more = system.pwrite(self.fd, view[written:], position + written)
             if more == 0:
                 raise OSError(errno.EIO, f"short write of {written} of {length} bytes at {position}", self.path)
             written += more
@@ -172,7 +172,7 @@ class RealFile:
         system.flush_data(self.fd)
 
     def pwrite_durably(self, data: Buffer, position: int) -> None:
-        if self.direct and _DURABLE_WRITES:
+        if sys.platform == "linux" and self.direct and _DURABLE_WRITES:
             try:
                 if os.pwritev(self.fd, (data,), position, os.RWF_DSYNC) == len(data):
                     return
@@ -183,13 +183,13 @@ class RealFile:
         self.fdatasync()
 
     def truncate(self, size: int) -> None:
-        os.ftruncate(self.fd, size)
+        system.truncate(self.fd, size)
 
     def size(self) -> int:
         return os.fstat(self.fd).st_size
 
     def drop_cache(self) -> None:
-        if hasattr(os, "posix_fadvise"):
+        if sys.platform == "linux" and hasattr(os, "posix_fadvise"):
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
@@ -199,7 +199,7 @@ class RealFile:
 
 
 class RealLock:
-    """An flock on an open file."""
+    """A lock on an open file."""
 
     __slots__ = ("fd",)
 
@@ -216,82 +216,77 @@ class RealFileSystem:
     """The operating system's file system. Uses buffered writes where O_DIRECT is not supported (tmpfs, some network file systems)."""
 
     def open(self, path: str, *, write: bool = False, create: bool = False, direct: bool = False) -> RealFile:
-        flags = os.O_CLOEXEC | (os.O_RDWR if write else os.O_RDONLY) | (os.O_CREAT if create else 0)
+        flags = (os.O_RDWR if write else os.O_RDONLY) | (os.O_CREAT if create else 0)
         if direct and hasattr(os, "O_DIRECT"):
             try:
-                return RealFile(os.open(path, flags | os.O_DIRECT, 0o644), path, True)
+                return RealFile(system.open_file(path, flags | os.O_DIRECT, 0o644), path, True)
             except OSError as error:
                 if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
                     raise
-        return RealFile(os.open(path, flags, 0o644), path, False)
+        return RealFile(system.open_file(path, flags, 0o644), path, False)
 
     def exists(self, path: str) -> bool:
         try:
-            os.stat(path)
+            os.stat(system.native_path(path))
         except (FileNotFoundError, NotADirectoryError):
             return False  # any other error does not prove that the file is missing
         return True
 
     def size(self, path: str) -> int:
-        return os.stat(path).st_size
+        return os.stat(system.native_path(path)).st_size
 
     def links(self, path: str) -> int:
-        return os.stat(path).st_nlink
+        return os.stat(system.native_path(path)).st_nlink
 
     def list(self, path: str) -> list[str]:
         try:
-            return sorted(os.listdir(path))
+            return sorted(system.names_in(path))
         except (FileNotFoundError, NotADirectoryError):
             return []
 
     def mkdir(self, path: str) -> None:
-        if os.path.isdir(path):
+        if os.path.isdir(system.native_path(path)):
             return
         above = parent(path)
-        if path.startswith("/") or "/" in path:
+        if os.path.dirname(path):
             self.mkdir(above)
         else:
             above = "."
         try:
-            os.mkdir(path, 0o755)
+            os.mkdir(system.native_path(path), 0o755)
         except FileExistsError:
-            if not os.path.isdir(path):
+            if not os.path.isdir(system.native_path(path)):
                 raise
         self.sync_directory(above)
 
     def rename(self, source: str, target: str) -> None:
-        os.rename(source, target)
+        system.replace(source, target)
 
     def remove(self, path: str) -> None:
-        os.remove(path)
+        system.remove(path)
 
     def rmdir(self, path: str) -> None:
-        os.rmdir(path)
+        system.remove_directory(path)
 
     def sync_directory(self, path: str) -> None:
-        fd = os.open(path or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            system.flush(fd)
-        finally:
-            os.close(fd)
+        system.flush_path(path or ".")
 
     def free_bytes(self, path: str) -> int:
-        status = os.statvfs(path)
-        return status.f_bavail * status.f_frsize
+        return system.free_bytes(path)
 
     def lock(self, path: str) -> RealLock:
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        fd = system.open_file(path, os.O_RDWR | os.O_CREAT, 0o644)
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            system.lock(fd)
         except BlockingIOError as error:
-            holder = os.pread(fd, 20, 0).decode("ascii", "replace").strip()
+            holder = system.pread(fd, 20, 0).decode("ascii", "replace").strip()
             os.close(fd)
             whose = f" (process {holder})" if holder else ""
             raise DataDirectoryError(
                 f"{parent(path)} is in use by another process{whose}: stop it, or give this node its own data directory"
             ) from error
-        os.ftruncate(fd, 0)
-        os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+        system.truncate(fd, 0)
+        system.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
         return RealLock(fd)
 
     def random_bytes(self, count: int) -> bytes:

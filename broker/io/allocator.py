@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from broker.memory import OTHER, MemoryBudget
+from wal import system
 
 MIB = 1024 * 1024
 MMAP_THRESHOLD_BYTES = 32 * MIB
@@ -48,7 +49,7 @@ _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8
 
 def _libc(env: Mapping[str, str], function: str) -> Any:
     """A function of glibc; None when the tuning is switched off, or if there is none."""
-    if env.get("CHRONIK_ALLOCATOR", "") == "default" or "CS_GNU_LIBC_VERSION" not in os.confstr_names:
+    if env.get("CHRONIK_ALLOCATOR", "") == "default" or "CS_GNU_LIBC_VERSION" not in getattr(os, "confstr_names", ()):
         return None
     return getattr(ctypes.CDLL(None), function, None)
 
@@ -169,7 +170,7 @@ def keep_within_budget(env: Mapping[str, str], budget: MemoryBudget, later: Call
         statm = os.open("/proc/self/statm", os.O_RDONLY)  # stays open, because descriptors may run out
     except OSError:
         return
-    ceiling = Ceiling(budget, lambda: int(os.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
+    ceiling = Ceiling(budget, lambda: int(system.pread(statm, 100, 0).split()[1]) * mmap.PAGESIZE, lambda: trim(0))
 
     def check() -> None:
         later(ceiling.check(), check)

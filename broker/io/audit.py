@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from broker.config import AuditConfig
+from wal import system
 
 log = logging.getLogger("chronik_server")
 
@@ -115,9 +116,9 @@ class AuditLog:
         path = Path(self._config.file)
         if path.is_file() and path.stat().st_size >= self._config.file_bytes:
             self._rotate(path)
-        with open(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o640), "ab") as file:
+        with open(system.open_file(str(path), os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o640), "ab") as file:
             size = os.fstat(file.fileno()).st_size
-            if size and os.pread(file.fileno(), 1, size - 1) != b"\n":  # after a crash or a full disk
+            if size and system.pread(file.fileno(), 1, size - 1) != b"\n":  # after a crash or a full disk
                 file.write(b"\n")
             file.write(text.encode())
 

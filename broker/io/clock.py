@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from time import clock_gettime_ns, time_ns
+from time import time_ns
 
-from wal.system import STEADY_CLOCK
+from wal.system import STEADY_CLOCK, clock_gettime_ns
 
 
 class LoopClock:

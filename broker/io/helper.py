@@ -1,6 +1,6 @@
 """Helper processes do heavy work for a node, so that it does not hold Python's lock there. This module starts, prepares and ends them.
 
-Messages of a `Channel` travel through standard input and output: a length of four bytes, then the content. An empty message from the process means
+Messages of a `Channel` travel through the link of the process: a length of four bytes, then the content. An empty message from the process means
 that it is still working.
 """
 
@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, Protocol
 
 import chronik
 from broker.io.interpreter import resume_collector
-from chronik._base.errors import InvariantError
+from chronik import _processes as processes
 from wal.system import die_first_without_memory
 
 LENGTH_BYTES = 4
@@ -28,11 +28,11 @@ NICENESS = 10
 """Clients come first, but a helper still gets a tenth of a busy processor."""
 
 
-def launch(*arguments: str, script: str = "__main__.py", **options: Any) -> subprocess.Popen[bytes]:
-    """Run a command of `chronik-server`, or of `kraft-ctl` with the script `ctl.py`. `options`: of Popen. Raises ChildProcessError."""
+def launch(*arguments: str, script: str = "__main__.py", **options: Any) -> processes.Process:
+    """Run a command of `chronik-server`, or of `kraft-ctl` with the script `ctl.py`. `options`: of `processes.start`. Raises ChildProcessError."""
     *python, server = chronik.program()
     try:
-        return subprocess.Popen([*python, Path(server).with_name(script), *arguments], bufsize=0, **options)
+        return processes.start([*python, Path(server).with_name(script), *arguments], bufsize=0, **options)
     except OSError as error:  # a missing file would look like a deleted log
         raise ChildProcessError(errno.ECHILD, f"cannot start a process: {error}") from error
 
@@ -41,12 +41,12 @@ def become_helper() -> None:
     """Call this in the new process, after its imports."""
     for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
         signal.signal(number, signal.SIG_IGN)
-    os.nice(NICENESS)
+    processes.lower_priority(os.getpid(), NICENESS)
     die_first_without_memory()
     resume_collector()
 
 
-def end(process: subprocess.Popen[bytes], grace_s: float = 0.0) -> None:
+def end(process: processes.Process, grace_s: float = 0.0) -> None:
     """Kill the process, unless it ends within `grace_s`. Blocks."""
     with suppress(subprocess.TimeoutExpired):
         process.wait(grace_s)
@@ -84,26 +84,26 @@ class HelperProcess:
         self._directory = directory
         self._unsent = b""
         self._received = b""
-        self._process = launch(*arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        if self._process.stdin is None or self._process.stdout is None:
-            raise InvariantError("the process has no pipes")
+        ours, theirs = processes.socket_pair()
+        with ours, theirs:
+            self._link = ours.dup()
+            self._process = launch(*arguments, link=theirs)
+        self._link.setblocking(False)
         self.pid = self._process.pid
-        self._pipes = self._process.stdin, self._process.stdout
-        self._input, self._output = (pipe.fileno() for pipe in self._pipes)
-        os.set_blocking(self._input, False)
-        os.set_blocking(self._output, False)
 
     def send(self, message: bytes) -> None:
         self._unsent += frame(message)
 
     def poll(self) -> bytes | None:
         if self._unsent:
-            with suppress(BlockingIOError, BrokenPipeError):  # it has not read the rest, or has ended
-                self._unsent = self._unsent[os.write(self._input, self._unsent) :]
+            with suppress(BlockingIOError, ConnectionError):  # it has not read the rest, or has ended
+                self._unsent = self._unsent[self._link.send(self._unsent) :]
         try:
-            data = os.read(self._output, READ_BYTES)
+            data = self._link.recv(READ_BYTES)
         except BlockingIOError:
             return None
+        except ConnectionError:
+            data = b""
         if not data:
             raise ChildProcessError(errno.ECHILD, f"the process has ended with status {self._process.wait()}")
         self._received += data
@@ -122,6 +122,5 @@ class HelperProcess:
 
     def close(self) -> None:
         end(self._process)
-        for pipe in self._pipes:
-            pipe.close()
+        self._link.close()
         shutil.rmtree(self._directory, ignore_errors=True)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import ssl
-import tempfile
 import textwrap
 from contextlib import suppress
 from pathlib import Path
@@ -36,11 +34,7 @@ def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> N
     for kind in ("CERTIFICATE", "PRIVATE KEY"):
         if f"{kind}-----" not in text:
             raise ValueError(f"the key store has no {kind.lower()}")
-    # OpenSSL reads keys only from files. On Linux, this one is on no disk.
-    with open(os.memfd_create("key"), "wb") if system.LINUX else tempfile.NamedTemporaryFile() as file:
-        file.write(_with_lines(text).encode())
-        file.flush()
-        path = f"/proc/self/fd/{file.fileno()}" if system.LINUX else file.name
+    with system.secret_file(_with_lines(text).encode()) as path:  # OpenSSL reads keys only from files
         context.load_cert_chain(path, password=lambda: stores.key_password or stores.password)
 
 

@@ -11,10 +11,11 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
 from broker.config import NetworkConfig, NodeConfig
-from broker.io.machine import descriptors_for_peers, raise_descriptor_limit
+from broker.io.machine import descriptors_for_peers
 from chronik._base.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
 from wal.entry import Buffer, GroupId
+from wal.system import raise_descriptor_limit
 
 if TYPE_CHECKING:
     from raft.transport.services import RaftInspector

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import resource
 from pathlib import Path
 
 from wal import system
@@ -13,8 +11,6 @@ BUDGET_SHARE = 4
 """The memory budget is a quarter of the memory. The rest is for the interpreter, its objects and malloc."""
 BUDGET_BYTES_MIN = 256 * MIB
 
-DESCRIPTORS_MAX = 1 << 20
-"""Maximum that is requested, also if the system's limit is "unlimited"."""
 DESCRIPTORS_RESERVED_SHARE = 4
 DESCRIPTORS_RESERVED_MIN = 256
 PEER_CONNECTIONS_MIN, PEER_CONNECTIONS_MAX = 128, 2048
@@ -42,7 +38,7 @@ def _cgroups(root: Path, controller: str) -> list[Path]:
 def memory_bytes(root: Path = Path("/")) -> int:
     """Memory of the machine, or the limit of a cgroup if that is lower."""
     limits = (_text(group / name) for group in _cgroups(root, "memory") for name in ("memory.max", "memory.limit_in_bytes"))
-    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *(int(text) for text in limits if text.isdecimal())])  # not "max"
+    return min([system.physical_memory_bytes(), *(int(text) for text in limits if text.isdecimal())])  # not "max"
 
 
 def cores(root: Path = Path("/")) -> int:
@@ -61,12 +57,6 @@ def memory_budget_bytes(configured: int = -1, log_bytes: int = 0) -> int:
     `log_bytes`: memory that the log cannot do without. The budget is raised to twice that.
     """
     return max(configured if configured > 0 else max(memory_bytes() // BUDGET_SHARE, BUDGET_BYTES_MIN), 2 * log_bytes)
-
-
-def raise_descriptor_limit() -> int:
-    """Raise the soft limit of file descriptors to the hard limit, at most DESCRIPTORS_MAX. Returns the new limit."""
-    soft, hard = (DESCRIPTORS_MAX if limit == resource.RLIM_INFINITY else limit for limit in resource.getrlimit(resource.RLIMIT_NOFILE))
-    return system.allow_descriptors(soft, min(hard, DESCRIPTORS_MAX))
 
 
 def descriptors_for_clients(limit: int) -> int:

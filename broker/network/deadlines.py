@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import select
 
 from broker.network.leftover import LeftoverTransport
 from broker.network.limits import ConnectionLimits
 from broker.network.request import Request
+from wal import system
 
 CLOSE_CHECKS = 2
 """A closing connection whose client does not read its last responses is aborted after so many checks."""
@@ -54,6 +54,4 @@ def is_abandoned(request: Request, transport: asyncio.Transport | None) -> bool:
     connection = transport.get_extra_info("socket") if transport is not None else None
     if connection is None or connection.fileno() < 0:
         return False
-    events = select.poll()
-    events.register(connection.fileno(), getattr(select, "POLLRDHUP", 0))  # a reset is always reported
-    return bool(events.poll(0))
+    return system.is_closed_by_peer(connection.fileno())

@@ -10,6 +10,7 @@ import mmap
 from typing import Final
 
 from broker.memory import MemoryBudget
+from wal.system import PRIVATE_MEMORY
 
 USUAL_BYTES_MAX: Final = 1088 * 1024
 """With their default settings, clients send no larger requests."""
@@ -18,7 +19,6 @@ _KEPT_SHARE: Final = 12
 """The last twelfth of the budget is for small requests and responses, which never wait."""
 _FIRST_BYTES: Final = 16 * 1024
 _STEP_BYTES: Final = 1024 * 1024
-_MAPPING: Final = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
 
 
 class PartialFrame:
@@ -55,7 +55,7 @@ class PartialFrame:
         to be copied again, and leaves no hole behind that is too small for the next, larger buffer.
         """
         if len(self.buffer) < self.length:
-            mapped = memoryview(mmap.mmap(-1, self.length, flags=_MAPPING))
+            mapped = memoryview(mmap.mmap(-1, self.length, **PRIVATE_MEMORY))
             mapped[: self.filled] = self.buffer
             self.buffer = mapped
         self.ready_bytes = self.filled + self.step_bytes()

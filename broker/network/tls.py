@@ -134,7 +134,7 @@ class Handshakes:
             oldest = next(iter(self._tasks))
             del self._tasks[oldest]
             oldest.cancel()
-        connection = socket.socket(fileno=os.dup(descriptor))
+        connection = socket.socket(fileno=socket.dup(descriptor))
         transport.abort()  # closes its own descriptor only
         task = asyncio.get_running_loop().create_task(self._run(connection, context, create, name))
         self._tasks[task] = None

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 from broker.config import RemoteConfig
 from broker.remote.causes import cause_of
 from broker.remote.clients import make_client
+from wal import system
 
 DELETES_PER_REQUEST = 1_000
 FIRST_PAUSE_S = 0.5
@@ -97,7 +98,7 @@ class Bucket:
         self._patience = patience
         self._failure = BaseError
         self._exists = AlreadyExistsError
-        self._directory = Path(config.url.removeprefix("file://")) if is_directory(config.url) else None
+        self._directory = system.path_of_url(config.url) if is_directory(config.url) else None
         self._client: Any = None if self._directory else self._request("open", "", partial(make_client, config))
 
     def put(self, name: str, data: bytes) -> None:
@@ -246,11 +247,7 @@ def _is_missing(directory: Path) -> bool:
 def _flush(directory: Path, name: str) -> None:
     """Make a file durable, with the folders that lead to it."""
     for path in (Path(name), *Path(name).parents):
-        descriptor = os.open(directory / path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)  # noqa: TID251 - a failure here is one of the bucket, not of the log
-        finally:
-            os.close(descriptor)
+        system.flush_path(str(directory / path))
 
 
 def _create_file(path: Path, data: bytes) -> None:
@@ -261,7 +258,7 @@ def _create_file(path: Path, data: bytes) -> None:
         with aside.open("xb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())  # noqa: TID251 - a failure here is one of the bucket, not of the log
+            system.flush(file.fileno())
         os.link(aside, path)
     finally:
         aside.unlink(missing_ok=True)

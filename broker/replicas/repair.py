@@ -26,6 +26,7 @@ from raft.core.replica_id import generation_of, replica_of
 from raft.group import RaftGroup
 from wal.entry import Entry, GroupId
 from wal.segments.segment import parse_segment_name
+from wal.system import folder_name
 
 log = logging.getLogger("chronik_cluster")
 
@@ -87,10 +88,10 @@ class DamagedFiles:
 
         `shared`: another log has files in the same directory, that of a deleted topic which can be restored.
         """
-        name = f"{topic}-{group.log.partition}-{group.group_id[:4].hex()}-{generation_of(group.core.replica)}"
+        name = f"{folder_name(topic)}-{group.log.partition}-{group.group_id[:4].hex()}-{generation_of(group.core.replica)}"
         target = f"{self._directory}/quarantine/{name}"
         unknown = group.log.topic != topic and not shared  # recovery found only journal frames of the group, so no log uses these files
-        job = KeepFiles(f"{self._directory}/wal/{topic}", group.log.partition, target, unknown)
+        job = KeepFiles(f"{self._directory}/wal/{folder_name(topic)}", group.log.partition, target, unknown)
         future: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
 
         def done(error: BaseException | None) -> None:

@@ -9,13 +9,15 @@ import atexit
 import json
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
 import threading
-from typing import IO, Any
+from contextlib import suppress
+from io import BufferedReader, BufferedWriter
+from typing import IO, Any, cast
 
 import chronik
+from chronik import _processes as processes
 
 STOP_S = 10.0
 __tracebackhide__ = True  # as in `cluster`
@@ -36,27 +38,28 @@ class Helper:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._channel, theirs = socket.socketpair()
         self._errors: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the helper
         self._received = bytearray()
         self._last_id = 0
         self._directory = ""
-        with theirs:
-            self._process = subprocess.Popen(
-                [*chronik.program(), "testing"],
-                stdin=theirs.fileno(),
-                stdout=self._errors,
-                stderr=self._errors,
-                start_new_session=True,  # Ctrl-C must reach the tests only, which then stop the nodes
-                env={name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)},
-            )
+        self._process = processes.start(
+            [*chronik.program(), "testing"],
+            stdin=subprocess.PIPE,  # no sockets: plugins such as pytest-socket forbid them
+            stdout=subprocess.PIPE,
+            stderr=self._errors,
+            apart=True,  # Ctrl-C must reach the tests only, which then stop the nodes
+            env={name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)},
+        )
+        self._requests = cast(BufferedWriter, self._process.stdin)
+        self._responses = cast(BufferedReader, self._process.stdout)
 
     def call(self, name: str, /, **arguments: Any) -> Any:
         """Send a request and return its result (see `cli/testing/helper.py`). Raises ClusterError."""
         with self._lock:
             self._last_id += 1
             try:
-                self._channel.sendall(json.dumps({"id": self._last_id, "call": name, "with": arguments}).encode() + b"\n")
+                self._requests.write(json.dumps({"id": self._last_id, "call": name, "with": arguments}).encode() + b"\n")
+                self._requests.flush()
                 while True:
                     answer = self._line()
                     if "directory" in answer:
@@ -73,7 +76,7 @@ class Helper:
         searched = 0
         while self._received.find(b"\n", searched) < 0:
             searched = len(self._received)
-            data = self._channel.recv(1 << 20)
+            data = self._responses.read1(1 << 20)
             if not data:
                 raise ConnectionResetError("the helper closed the connection")
             self._received += data
@@ -93,7 +96,9 @@ class Helper:
 
     def close(self) -> None:
         """Stop the helper, which removes all nodes and their data."""
-        self._channel.close()
+        for pipe in (self._requests, self._responses):
+            with suppress(OSError):  # it has ended before it has read all
+                pipe.close()
         try:
             self._process.wait(STOP_S)
         except subprocess.TimeoutExpired:

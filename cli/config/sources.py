@@ -21,7 +21,15 @@ DEFAULT_FILE = Path("/etc/chronik/chronik.toml")
 
 _ENV_PREFIX = "CHRONIK_"
 _KAFKA_ENV_PREFIX = "CHRONIK_KAFKA__"
-_OTHER_ENV = ("CHRONIK_CONFIG", "CHRONIK_ALLOCATOR", "CHRONIK_COMPILED", "CHRONIK_READY_FD", "CHRONIK_PARENT_PID", "CHRONIK_TEST_FAULTS")
+_OTHER_ENV = (
+    "CHRONIK_CONFIG",
+    "CHRONIK_ALLOCATOR",
+    "CHRONIK_COMPILED",
+    "CHRONIK_READY_FD",
+    "CHRONIK_PARENT_PID",
+    "CHRONIK_TEST_FAULTS",
+    "CHRONIK_STARTED_AGAIN",
+)
 _SERVICE_LINK = re.compile(r"\w+_(SERVICE_(HOST|PORT\w*)=.*|PORT_\d+_(TCP|UDP)\w*=.*|PORT=(tcp|udp)://.*)")
 """NAME=value as Kubernetes sets it for each Service, also for one named chronik-kafka."""
 

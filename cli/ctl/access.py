@@ -17,6 +17,7 @@ from chronik._kafka.client.values.secret import read_secret, read_token
 from chronik._kafka.client.values.text import bare
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
 from cli.ctl.exits import reading, usage
+from wal import system
 from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"
@@ -106,7 +107,7 @@ def _tls(authorities: str, certificate: str | None) -> ssl.SSLContext:
 def ask_password(question: str) -> str:
     """From a prompt without an echo, also if the standard input has records. Without a terminal, there is nobody to ask."""
     try:
-        Path("/dev/tty").open("rb").close()
+        Path(system.TERMINAL).open("rb").close()
     except OSError:
         raise usage(f"a password is needed; set {PASSWORD}") from None
     return getpass.getpass(question)

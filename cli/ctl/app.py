@@ -39,6 +39,7 @@ from cli.ctl import (
 )
 from cli.help import help_text
 from cli.output import discard_output
+from wal import system
 
 NAMES = ("kraft-ctl", "chronikctl")
 
@@ -82,9 +83,10 @@ recovery.add_to(app)
 
 def main() -> None:
     """Run the command of this process, and exit."""
+    system.use_utf8()
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding == "ascii":  # no locale is set up, and names may have any character
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
-    name = Path(sys.argv[0]).name
+    name = Path(sys.argv[0]).name.removesuffix(".exe")
     name = name if name in NAMES else NAMES[0]
     text = help_text(app, sys.argv[1:], name)
     if text is not None:

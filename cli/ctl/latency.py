@@ -140,7 +140,7 @@ def profile(
         time.sleep(seconds)
     finally:
         size = _stop(admin)
-    output.write_text(admin.get("/admin/profile/flamegraph"))
+    output.write_text(admin.get("/admin/profile/flamegraph"), "utf-8")
     return Answer({"path": str(output), "size_bytes": size}, [f"wrote {output}"])
 
 

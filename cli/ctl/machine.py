@@ -83,7 +83,7 @@ def check_data_directory(path: str) -> Finding:
         return Finding(
             "disk",
             PROBLEM,
-            f"{place} is not writable for {os.environ.get('USER') or os.getuid()}",
+            f"{place} is not writable for {os.environ.get('USER') or system.user()}",
             "run this as the user of the node, or change the owner",
         )
     kind = file_system(place)

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import json
-import os
 import select
 import shutil
-import signal
 import socket
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import chronik
+from chronik import _processes as processes
 from cli.config import load
 from cli.exits import describe_exit
 from cli.testing.faults import Fault
-from cli.testing.node import run_forked_node
+from cli.testing.node import run_test_node
 from cli.testing.ports import Reservation
+from wal import system
 
 READY_S = 30.0
 RESPONSE_S = 10.0
@@ -56,7 +57,7 @@ class Node:
         self.flags = flags
         self.log = directory / "node.log"
         self.disk_faults = directory / "disk-faults.json"
-        self.pid = 0
+        self.process: processes.Process | processes.Fork | None = None
         self.paused = False
         self.control: socket.socket | None = None
         self.received = b""
@@ -81,7 +82,10 @@ class Node:
         while b"\n" not in self.received:
             if self.control is None or not select.select([self.control], [], [], max(0.0, end - time.monotonic()))[0]:
                 raise ClusterError(f"node {self.node_id} did not respond in {seconds:.0f} s. The end of its log:\n{self.log_tail()}")
-            data = self.control.recv(65_536)
+            try:
+                data = self.control.recv(65_536)
+            except ConnectionResetError:
+                data = b""
             if not data:
                 raise self.exited()
             self.received += data
@@ -91,32 +95,45 @@ class Node:
 
     def exited(self) -> ClusterError:
         """Clean up after the process has exited unexpectedly; returns the error to raise."""
-        code = os.waitstatus_to_exitcode(self._forget())
+        code = self._forget()
         return ClusterError(f"node {self.node_id} exited unexpectedly ({describe_exit(code)}). The end of its log:\n{self.log_tail()}")
 
     def kill(self) -> None:
         """Send SIGKILL, which also ends a paused node."""
-        if self.control is not None:
-            os.kill(self.pid, signal.SIGKILL)
+        if self.process is not None:
+            self.process.kill()
             self._forget()
 
     def terminate(self) -> None:
         """Send SIGTERM and wait: the node transfers its leaderships and shuts down."""
-        if self.control is not None:
-            os.kill(self.pid, signal.SIGCONT)
-            os.kill(self.pid, signal.SIGTERM)
+        if self.process is not None and self.control is not None:
+            self.resume()
+            self.process.terminate()
             select.select([self.control], [], [], STOP_S)  # readable when the process has ended; closing it here would kill the node
             self.kill()
 
+    def pause(self) -> None:
+        if self.process is not None and not self.paused:
+            processes.pause(self.process.pid)
+            self.paused = True
+
+    def resume(self) -> None:
+        if self.process is not None and self.paused:
+            processes.resume(self.process.pid)
+            self.paused = False
+
     def _forget(self) -> int:
+        """Returns the exit code."""
         if self.control is not None:
             self.control.close()
+        code = self.process.wait() if self.process is not None else 0
+        self.process = None
         self.control, self.received, self.paused = None, b"", False
-        return os.waitpid(self.pid, 0)[1]
+        return code
 
     def log_tail(self) -> str:
         try:
-            lines = self.log.read_text(errors="replace").splitlines()
+            lines = self.log.read_text("utf-8", errors="replace").splitlines()
         except OSError:
             lines = []
         return "\n".join(f"  {line}" for line in lines[-LOG_LINES:]) or "  (empty)"
@@ -145,7 +162,7 @@ class Cluster:
                 "rest_proxy_port": self._reserved.ports[-count - node_id],
                 "advertised_host": "127.0.0.1",
                 "data_dir": str(place / "data"),
-                "remote.url": f"file://{directory.absolute()}/bucket",
+                "remote.url": system.file_url(directory / "bucket"),
                 **({"cluster.node_addr": f"127.0.0.1:{raft}", "cluster.seed_nodes": seeds} if count > 1 else {}),
             }
             self.nodes[node_id] = Node(node_id, place, (kafka, raft, admin), flags)
@@ -176,13 +193,12 @@ class Cluster:
 
     def fork(self, node: Node) -> None:
         """Start a node. Its first message reports that it is ready."""
-        settings = load(node.flags, {}, None, self.settings)  # ignores the environment, so that tests are reproducible
-        ours, theirs = socket.socketpair()
-        node.pid = os.fork()
-        if not node.pid:
-            run_forked_node(theirs, node.log, settings, list(self._faults.values()), node.disk_faults)
-        theirs.close()
-        node.control = ours
+        load(node.flags, {}, None, self.settings)  # the test gets an error in the settings from here, not from a log
+        order = {"flags": node.flags, "settings": self.settings, "faults": list(self._faults.values()), "disk": str(node.disk_faults)}
+        node.control, theirs = processes.socket_pair()
+        with theirs:
+            node.process = processes.fork_or_start(run_test_node, [*chronik.program(), "testing", "--node"], theirs, node.log)
+        node.control.sendall(json.dumps(order).encode() + b"\n")
 
     def running(self) -> Iterator[Node]:
         """Nodes that are neither stopped nor paused."""
@@ -221,13 +237,13 @@ class Cluster:
         for node in nodes:
             temporary = node.disk_faults.with_suffix(".new")
             temporary.write_text(json.dumps({"skip_fsync": True, **how}))
-            temporary.replace(node.disk_faults)
+            system.replace(str(temporary), str(node.disk_faults))
 
     def kill(self) -> None:
         """Send SIGKILL to all nodes without waiting."""
         for node in self.nodes.values():
-            if node.control is not None:
-                os.kill(node.pid, signal.SIGKILL)
+            if node.process is not None:
+                node.process.kill()
 
     def remove(self) -> None:
         """Kill all nodes, wait for them to exit, and remove their data."""

@@ -6,7 +6,6 @@ Requests are intercepted only while there is a fault. Runs on the node's loop th
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 from collections.abc import Iterable
 from functools import partial
@@ -21,6 +20,7 @@ from chronik._kafka.protocol._generated.metadata import MetadataResponse
 from chronik._kafka.protocol._generated.produce import ProduceRequest
 from chronik._kafka.protocol.message import Message
 from cli.testing.kafka_client import CLIENT_ID
+from wal import system
 
 POLL_S = 0.002
 METADATA = MetadataResponse.api_key
@@ -47,7 +47,7 @@ class Fault(NamedTuple):
         """
         file = os.open(self.hits, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(file, fcntl.LOCK_EX)
+            system.lock(file, wait=True)
             if self.times and os.fstat(file).st_size >= self.times:
                 return False
             os.write(file, b"x")

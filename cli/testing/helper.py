@@ -1,17 +1,15 @@
 """Helper process between a test run and its nodes: `chronik-server testing`, started by `chronik.testing` only.
 
-It reads one JSON request per line from its standard input, a socket, and responds in order. When the test process ends, even by SIGKILL, it removes
-all processes and files that it has created. It detects that end when the socket is closed or its parent process changes.
+It reads one JSON request per line from its standard input, a pipe, and responds in order. When the test process ends, even by SIGKILL, it removes
+all processes and files that it has created. It detects that end when the pipe is closed or its parent process changes.
 """
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
-import select
 import signal
-import socket
+import stat
 import sys
 import tempfile
 import time
@@ -21,6 +19,7 @@ from pathlib import Path
 from shutil import rmtree
 from typing import Any, NoReturn
 
+from chronik import _processes as processes
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.records.reader import Record
@@ -30,6 +29,7 @@ from cli.testing.clusters import READY_S, Cluster, ClusterError, Node, UnknownTo
 from cli.testing.faults import METADATA
 from cli.testing.groups import configure_group, group_lag
 from cli.testing.topics import Topics
+from wal import system
 
 PARENT_CHECK_S = 1.0
 PREFIX = "chronik-testing-"
@@ -108,16 +108,14 @@ class Helper:
         found = self._node(cluster, node, leader_of)
         if not found.running:
             raise ClusterError(f"node {found.node_id} is not running; start it with restart()")
-        os.kill(found.pid, signal.SIGSTOP)
-        found.paused = True
+        found.pause()
         return found.node_id
 
     def resume(self, cluster: int, node: int | None) -> None:
         """Resume a node, or all paused nodes."""
         for found in self._clusters[cluster].nodes.values():
-            if found.paused and node in (None, found.node_id):
-                os.kill(found.pid, signal.SIGCONT)
-                found.paused = False
+            if node in (None, found.node_id):
+                found.resume()
         self._clusters[cluster].send_faults()
 
     def restart(self, cluster: int, node: int | None) -> None:
@@ -200,7 +198,7 @@ class Helper:
         return group_lag(self._clusters[cluster], group)
 
     def log(self, cluster: int, node: int) -> str:
-        return self._node(cluster, node, None).log.read_text(errors="replace")
+        return self._node(cluster, node, None).log.read_text("utf-8", errors="replace")
 
 
 def _text(data: bytes | None) -> str | None:
@@ -220,57 +218,63 @@ def _key_of(api: str) -> int:
 
 def serve() -> int:
     """Serve requests until the test process ends. Returns the exit code."""
-    try:
-        channel = socket.socket(fileno=os.dup(0))
-        channel.getpeername()
-    except OSError:
+    if not stat.S_ISFIFO(os.fstat(sys.stdin.fileno()).st_mode):
         print("error: this command is started by chronik.testing only; use the pytest fixture kafka", file=sys.stderr)
         return Exit.USAGE
     parent = os.getppid()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the test process handles Ctrl-C and then ends this process
     signal.signal(signal.SIGTERM, _end)
-    directory = _make_directory()
+    directory, lock = _make_directory()
     helper = Helper(directory)
     try:
-        channel.sendall(json.dumps({"directory": str(directory)}).encode() + b"\n")
-        _answer_all(channel, parent, helper)
-    except (BrokenPipeError, ConnectionResetError):
+        _send({"directory": str(directory)})
+        _answer_all(parent, helper)
+    except ConnectionError:
         pass  # the test process has ended
     finally:
         helper.remove_all()
+        os.close(lock)
         rmtree(directory, ignore_errors=True)
     return Exit.OK
 
 
-def _make_directory() -> Path:
-    """Create this helper's data directory, locked until the process ends, and remove those of helpers that were killed."""
+def _make_directory() -> tuple[Path, int]:
+    """Create this helper's data directory, and remove those of helpers that were killed. Also returns the descriptor of its lock."""
     for found in Path(tempfile.gettempdir()).glob(f"{PREFIX}*/lock"):
         try:
             with found.open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                rmtree(found.parent, ignore_errors=True)
+                system.lock(file.fileno())
+            rmtree(found.parent, ignore_errors=True)
         except OSError:
             pass  # in use, or being removed by another helper
     directory = Path(tempfile.mkdtemp(prefix=PREFIX))
     unnamed = directory / "new"
-    fcntl.flock(os.open(unnamed, os.O_CREAT | os.O_RDWR, 0o600), fcntl.LOCK_EX)  # stays open to keep the lock
+    lock = system.open_file(str(unnamed), os.O_CREAT | os.O_RDWR, 0o600)
+    system.lock(lock)
     unnamed.rename(directory / "lock")  # rename after locking, so that no other helper finds it unlocked
-    return directory
+    return directory, lock
 
 
 def _end(*_: object) -> NoReturn:
     sys.exit(Exit.OK)
 
 
-def _answer_all(channel: socket.socket, parent: int, helper: Helper) -> None:
+def _send(message: Mapping[str, Any]) -> None:
+    try:
+        print(json.dumps(message), flush=True)
+    except OSError as error:
+        raise BrokenPipeError from error  # Windows has other errors for it
+
+
+def _answer_all(parent: int, helper: Helper) -> None:
     calls: dict[str, Callable[..., Any]] = {name: getattr(helper, name) for name in dir(helper) if not name.startswith("_")}
     received = bytearray()
     while True:
-        if not select.select([channel], [], [], PARENT_CHECK_S)[0]:
+        if not processes.wait_for_input(PARENT_CHECK_S):
             if os.getppid() != parent:
-                return  # the test process was killed, and a fork of it still holds the socket
+                return  # the test process was killed, and a fork of it still holds the pipe
             continue
-        data = channel.recv(1 << 20)
+        data = os.read(sys.stdin.fileno(), 1 << 20)
         if not data:
             return
         received += data
@@ -283,5 +287,5 @@ def _answer_all(channel: socket.socket, parent: int, helper: Helper) -> None:
                 answer = {"result": calls[request["call"]](**request["with"])}
             except (ClusterError, ConfigError, OSError) as error:
                 answer = {"error": str(error), "unknown_topic": isinstance(error, UnknownTopicError)}
-            channel.sendall(json.dumps({"id": request["id"], **answer}).encode() + b"\n")
+            _send({"id": request["id"], **answer})
             helper.tidy()

@@ -1,7 +1,7 @@
-"""One node of a test cluster: a fork of the helper that runs an ordinary node and accepts commands from the helper.
+"""One node of a test cluster: a child of the helper that runs an ordinary node and accepts commands from the helper.
 
-Forking saves the imports, which take most of a node's start. Commands arrive on a socket pair that no other process can access. When the helper ends,
-the system kills the node, or the node exits because the socket is closed.
+Commands arrive on a socket pair that no other process can access. When the helper ends, the system kills the node,
+or the node exits because the socket is closed.
 """
 
 from __future__ import annotations
@@ -9,14 +9,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
 import socket
-import traceback
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from admin_api.gateway import Gateway
 from admin_api.registry import serve_registry, serve_rest_proxy
@@ -25,15 +22,12 @@ from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.node.node import Node, run_node
 from cli import logs
-from cli.config import Settings
+from cli.config import load
 from cli.exits import Exit
 from cli.start import run
 from cli.testing.faults import Fault, RequestFaults
 from wal.logs.store import WalStore
-from wal.system import signal_when_parent_ends
 from wal.tools.faults import ENVIRONMENT as DISK_FAULTS
-
-_DESCRIPTORS_MAX = 4096
 
 
 class Commands:
@@ -60,7 +54,10 @@ class Commands:
         self._control.sendall(json.dumps(answer).encode() + b"\n")
 
     def _receive(self) -> None:
-        data = self._control.recv(65_536)
+        try:
+            data = self._control.recv(65_536)
+        except ConnectionResetError:
+            data = b""
         if not data:
             os._exit(Exit.INTERRUPTED)  # the helper has ended
         *lines, self._received = (self._received + data).split(b"\n")
@@ -75,26 +72,14 @@ class Commands:
             self.send({"dropped": self._faults.drop_connections() if command.get("drop_connections") else 0})
 
 
-def run_forked_node(control: socket.socket, log: Path, settings: Settings, faults: list[Fault], disk: Path) -> NoReturn:
-    """Run a node in this forked process and exit with its code. `disk`: the file with its disk faults (`wal.tools.faults`)."""
-    code: int = Exit.UNEXPECTED
-    signal_when_parent_ends(signal.SIGKILL)
-    try:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, signal.SIG_DFL)
-        output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        os.dup2(output, 1)
-        os.dup2(output, 2)
-        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-        os.closerange(3, control.fileno())
-        os.closerange(control.fileno() + 1, _DESCRIPTORS_MAX)
-        os.environ[DISK_FAULTS] = str(disk)
-        commands = Commands(control, faults)
-        code = run(settings, partial(_run_node, commands))
-    except BaseException:  # noqa: BLE001 - code above the fork must not continue in this process
-        traceback.print_exc()
-    finally:
-        os._exit(code)
+def run_test_node(control: socket.socket) -> int:
+    """Run a node and return its exit code. The first line on `control` describes it; "disk" is the file of `wal.tools.faults`."""
+    with control.makefile("rb") as lines:  # the helper sends no more until the node is ready
+        order = json.loads(lines.readline())
+    os.environ[DISK_FAULTS] = order["disk"]
+    settings = load(order["flags"], {}, None, order["settings"])  # ignores the environment, so that tests are reproducible
+    commands = Commands(control, [Fault(*fault) for fault in order["faults"]])
+    return run(settings, partial(_run_node, commands))
 
 
 async def _run_node(commands: Commands, config: NodeConfig, on_ready: Any, serve_admin: Any, on_budget: Any) -> int:

@@ -30,6 +30,7 @@ from raft.transport.registry import Registry
 from raft.transport.services import RaftInspector, UnaryServices
 from raft.transport.snapshot import SnapshotReceiver, SnapshotService, SnapshotSource, chunk_limit_bytes
 from raft.wire import NodeIdentity
+from wal import system
 from wal.entry import Buffer, GroupId
 
 logger = logging.getLogger("chronik_raft")
@@ -277,7 +278,7 @@ def _check_bindable(listen: str) -> None:
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
         with socket.socket(family, kind, protocol) as trial:
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            system.allow_rebinding(trial)
             trial.bind(address)
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno is not None and error.errno in errno.errorcode else str(error)

@@ -15,35 +15,28 @@ from chronik._kafka.client.client import Client
 from tests.integration.dev import Dev, alive
 from tests.processes import ROOT, wait_until
 
-EXAMPLE = """
-import os, time
-import pytest
-from kafka import KafkaProducer
-
-def test_orders(kafka):
-    assert not hasattr(os, "fdatasync") and not hasattr(time, "CLOCK_BOOTTIME")
-    with pytest.raises(FileNotFoundError):
-        open("/proc/self/statm")
-    producer = KafkaProducer(bootstrap_servers=kafka.bootstrap_servers)
-    producer.send("orders", b"espresso").get(60)
-    assert kafka.records("orders")[0].value == b"espresso"
-"""
-
 
 @pytest.fixture(autouse=True)
 def other_system(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", f"{ROOT}/tests/other_system:{ROOT}")
 
 
-def test_the_pytest_plugin(tmp_path):
-    (tmp_path / "test_example.py").write_text(EXAMPLE)
-    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "chronik.pytest_plugin"]
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
+def test_the_names_are_gone():
+    check = "import os, time; assert not hasattr(os, 'fdatasync') and not hasattr(time, 'CLOCK_BOOTTIME'); open('/proc/self/statm')"
+    assert b"FileNotFoundError" in subprocess.run([sys.executable, "-c", check], capture_output=True).stderr
 
 
-def test_dev_restarts_a_worker_and_leaves_nothing_behind(tmp_path):
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", ["test_fixture.py", "test_server.py"])
+def test_what_must_work_on_every_system(name):
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "chronik.pytest_plugin,pytest_timeout"}
+    done = subprocess.run([sys.executable, "-m", "pytest", ROOT / "tests/systems" / name], env=environment, capture_output=True, text=True)
+    assert done.returncode == 0 and "skipped" not in done.stdout, done.stdout + done.stderr
+
+
+def test_dev_restarts_a_worker_and_leaves_nothing_behind(tmp_path, monkeypatch):
+    """Workers need Linux, but some of its Pythons and sandboxes lack these names, too."""
+    monkeypatch.setenv("STILL_LINUX", "1")
     dev = Dev(tmp_path / ("too-long-for-a-socket" * 5), "--workers", "2", nodes=1, more_ports=(2, *range(100, 106)))
 
     def get(port, path):

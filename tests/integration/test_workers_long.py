@@ -16,11 +16,11 @@ from confluent_kafka import Producer
 from websockets.asyncio.client import connect
 from websockets.exceptions import WebSocketException
 
-from broker.io.machine import raise_descriptor_limit
 from tests.integration.load import Load
 from tests.integration.machine import Machine, as_cluster, running, stats
 from tests.integration.support import QUIET, make_topic
 from tests.processes import wait_until
+from wal.system import raise_descriptor_limit
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 CLIENTS, KILLS, PARTITIONS = 1000, 6, 2

@@ -1,5 +1,7 @@
 """With this folder and the project in PYTHONPATH, every Python process loses /proc, /sys and the names that only Linux has, and gets F_FULLFSYNC.
 
+Unix sockets lose SOCK_SEQPACKET and get the small buffers of macOS. Chronik takes the system for another one, unless STILL_LINUX is set.
+
 The kernel stays Linux, so this is no proof for macOS. psutil keeps /proc, because it has other sources on other systems.
 """
 
@@ -23,7 +25,7 @@ LINUX_ONLY = {
     errno: r"EUCLEAN|EREMOTEIO|ENOMEDIUM|EBADFD",
     signal: r"pidfd_.*|SIGRT.*|SIGPWR|sigtimedwait|sigwaitinfo",
     socket: r"TCP_(USER_TIMEOUT|KEEPIDLE|QUICKACK|CORK|INFO|DEFER_ACCEPT)|SO_(PEERCRED|PASSCRED|DOMAIN)|MSG_MORE|SOCK_(CLOEXEC|NONBLOCK)|AF_NETLINK",
-    select: r"epoll",
+    select: r"epoll|POLLRDHUP",
     mmap: r"MADV_(NO)?HUGEPAGE|MAP_POPULATE",
     fcntl: r"F_[GS]ETPIPE_SZ",
 }
@@ -58,9 +60,20 @@ def is_directory(path, real=os.path.isdir):
     return not str(path).startswith(("/proc/", "/sys/")) and real(path)
 
 
+def socket_pair(family=socket.AF_UNIX, kind=socket.SOCK_STREAM, protocol=0, real=socket.socketpair):
+    if kind == socket.SOCK_SEQPACKET:
+        raise OSError(errno.EPROTONOSUPPORT, os.strerror(errno.EPROTONOSUPPORT))
+    pair = real(family, kind, protocol)
+    for end in pair:
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8192)
+    return pair
+
+
 sys.addaudithook(audit)
+socket.socketpair = socket_pair
 fcntl.F_FULLFSYNC, fcntl.fcntl, os.path.isdir = 51, control, is_directory
 
-from wal import system  # noqa: E402 - must see the changes
+from chronik import _processes  # noqa: E402 - must see the changes
+from wal import system  # noqa: E402
 
-system.LINUX = False  # libraries still need the real `sys.platform`
+system.LINUX = _processes.LINUX = "STILL_LINUX" in os.environ  # libraries still need the real `sys.platform`

@@ -20,6 +20,7 @@ from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, check_
 from wal.journal.journal import padded
 from wal.region import RegionWriter
 from wal.segments.segment import GroupKey, segment_name
+from wal.system import folder_name
 
 _REFERENCE = struct.Struct("<IIIQQ")
 REFERENCE_BYTES = _REFERENCE.size
@@ -95,7 +96,7 @@ class References:
         try:
             return Referenced(wanted, _payload(wanted, journal[slot : slot + wanted.length]), journal_path, slot, slot)
         except BadFrame:
-            path = f"{self._directory}/wal/{topic}/{segment_name(header.partition, segment)}"
+            path = f"{self._directory}/wal/{folder_name(topic)}/{segment_name(header.partition, segment)}"
         try:
             return Referenced(wanted, _payload(wanted, self._read(path, position, wanted.length)), path, position, slot)
         except BadFrame as error:

@@ -26,6 +26,7 @@ from wal.region import RegionWriter
 from wal.segments.rewriting import WORK_DIRECTORY
 from wal.segments.segment import segment_name
 from wal.settings import BLOCK_BYTES, WalSettings
+from wal.system import folder_name, name_of_folder
 from wal.twofold import read_twofold, write_twofold
 
 FORMAT_MAGIC = b"CHRNDATA"
@@ -77,6 +78,7 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
     for name in fs.list(f"{directory}/{WORK_DIRECTORY}"):
         fs.remove(f"{directory}/{WORK_DIRECTORY}/{name}")
     version, salt = _check_format(fs, directory, settings)
+    _adopt_folders(fs, f"{directory}/wal")
     loaded = load_checkpoint(fs, directory)
     checkpoint = loaded.checkpoint
     if checkpoint is None:
@@ -106,7 +108,7 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
     for group in replay.groups.values():
         active = group.durable.segments.active
         if active is not None and not group.durable.quarantined and not loaded.problem:
-            cut_segment(fs, f"{directory}/wal/{group.topic}/{segment_name(group.partition, active.number)}", active.end_position)
+            cut_segment(fs, f"{directory}/wal/{folder_name(group.topic)}/{segment_name(group.partition, active.number)}", active.end_position)
     return OpenedDirectory(lock, salt, checkpoint, loaded.sequence, _problem(loaded), files, scan, replay)
 
 
@@ -162,6 +164,16 @@ def read_salt(fs: FileSystem, directory: str) -> int:
     return found[0][1] if found else 0
 
 
+def _adopt_folders(fs: FileSystem, directory: str) -> None:
+    """Rename the folders of topics that another system has spelled in its own way."""
+    present = set(fs.list(directory))
+    for name in sorted(present):
+        wanted = folder_name(name_of_folder(name))
+        if wanted not in present:
+            fs.rename(f"{directory}/{name}", f"{directory}/{wanted}")
+            fs.sync_directory(directory)
+
+
 def _make_directory(fs: FileSystem, directory: str, path: str) -> int:
     if fs.exists(f"{directory}/meta.properties"):
         raise DataDirectoryError(f"{directory} belongs to Apache Kafka (meta.properties is there): choose another data directory")
@@ -212,7 +224,7 @@ def _check_segments(fs: FileSystem, directory: str, group: RecoveredGroup) -> No
     segments = durable.segments
     segments.drop_before(durable.first_index)
     for info in segments.all():
-        path = f"{directory}/wal/{group.topic}/{segment_name(group.partition, info.number)}"
+        path = f"{directory}/wal/{folder_name(group.topic)}/{segment_name(group.partition, info.number)}"
         if fs.exists(path) and fs.size(path) >= info.end_position:
             continue
         if not durable.quarantined:

@@ -23,6 +23,7 @@ from wal.logs.group_log import GroupLog
 from wal.region import RegionWriter
 from wal.segments.segment import Describe, PieceTask, index_name, parse_segment_name, read_segment_header, segment_name
 from wal.settings import WalSettings
+from wal.system import folder_name
 
 ACCEPT_AGAIN: Final = "before records are accepted again"
 
@@ -221,7 +222,7 @@ class CheckpointJob(BackgroundJob):
             self.fs.sync_directory(directory)
         self._writer.write(self.checkpoint, self._sealed)
         for record in self._raft_files:
-            write_raft_file(self.fs, f"{self.root}/wal/{record.topic}/raft_{record.partition}", record)
+            write_raft_file(self.fs, f"{self.root}/wal/{folder_name(record.topic)}/raft_{record.partition}", record)
 
 
 class MakeFileJob(BackgroundJob):
@@ -260,7 +261,7 @@ class RemovalJob(BackgroundJob):
         for removal in self.removals:
             by_topic.setdefault(removal.topic, []).append(removal)
         for topic, removals in by_topic.items():
-            self._remove_from(f"{self.root}/wal/{topic}", removals)
+            self._remove_from(f"{self.root}/wal/{folder_name(topic)}", removals)
         for path in self.paths:
             if self.fs.exists(path):
                 self.fs.remove(path)

@@ -12,6 +12,7 @@ from wal.checkpoints.checkpoint import Checkpoint, Removal, checkpoint_name, rea
 from wal.filesystem import FileSystem
 from wal.journal.recovery import RecoveredGroup
 from wal.segments.segment import parse_segment_name
+from wal.system import folder_name
 
 
 def find_orphans(fs: FileSystem, directory: str, checkpoint: Checkpoint, groups: Iterable[RecoveredGroup]) -> list[Removal]:
@@ -25,7 +26,7 @@ def find_orphans(fs: FileSystem, directory: str, checkpoint: Checkpoint, groups:
     found: list[tuple[list[RecoveredGroup], list[int]]] = []
     for topic, partitions in by_topic.items():
         numbers: dict[int, list[int]] = {}
-        for name in fs.list(f"{directory}/wal/{topic}"):
+        for name in fs.list(f"{directory}/wal/{folder_name(topic)}"):
             parsed = parse_segment_name(name)
             if parsed is not None:
                 numbers.setdefault(parsed[0], []).append(parsed[1])

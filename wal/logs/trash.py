@@ -16,6 +16,7 @@ from wal.logs.group_log import GroupLog
 from wal.logs.jobs import BackgroundJob, RemovalJob
 from wal.segments.read_job import SegmentAccess
 from wal.segments.segment import segment_name
+from wal.system import folder_name
 
 STEP_BYTES = 64 << 20
 FILES_PER_JOB = 100
@@ -136,7 +137,7 @@ class Removals:
         self.pending = [removal for removal in self.pending if id(removal) not in done]
         self.surplus = [path for path in self.surplus if path not in job.paths]
         directory = self._access.directory
-        paths = {f"{directory}/{one.topic}/{segment_name(one.partition, number)}" for one in job.removals for number in one.numbers}
+        paths = {f"{directory}/{folder_name(one.topic)}/{segment_name(one.partition, number)}" for one in job.removals for number in one.numbers}
         self._access.forget(paths, {(one.topic_id, one.partition) for one in job.removals if one.whole})
 
     def moved(self, job: RemovalJob) -> None:

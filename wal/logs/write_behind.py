@@ -21,6 +21,7 @@ from wal.logs.log_cache import LogCache
 from wal.region import RegionWriter
 from wal.segments.segment import Describe, PieceTask, SegmentHeader, SegmentInfo, entry_frames_bytes
 from wal.settings import BLOCK_BYTES, WalSettings
+from wal.system import folder_name
 
 JOB_BYTES: Final = 16 << 20
 JOB_GROUPS: Final = 64
@@ -119,7 +120,7 @@ class WriteBehind:
 
     def _plan_piece(self, log: GroupLog, generation: int) -> PieceTask:
         segments = log.durable.segments
-        directory = f"{self._directory}/wal/{log.topic}"
+        directory = f"{self._directory}/wal/{folder_name(log.topic)}"
         active = segments.active
         entries = log.writable_entries(self._settings.segment_piece_bytes_max)
         full = active is not None and (

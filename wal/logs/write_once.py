@@ -19,6 +19,7 @@ from wal.logs.jobs import GroupFrames
 from wal.logs.write_behind import JOB_BYTES, WriteBehind
 from wal.segments.read_job import SegmentAccess
 from wal.segments.segment import PieceTask
+from wal.system import folder_name
 
 LOGS_MAX = 16
 """Of one flush, the largest first. Each costs an fsync, and votes wait for all of them."""
@@ -85,7 +86,9 @@ class WriteOnce:
         end_max = min(position + max_bytes, active.state_bytes + segment_bytes)
         pieces: list[EarlyPiece] = []
         for entries in _split(log.between(index + 1, last_index), self._settings.segment_piece_bytes):
-            task = PieceTask(f"{self._access.directory}/{log.topic}", log.key, entries, (active.number, position, ordinal + len(pieces)), None)
+            task = PieceTask(
+                f"{self._access.directory}/{folder_name(log.topic)}", log.key, entries, (active.number, position, ordinal + len(pieces)), None
+            )
             task.generation, task.early = self._journal.generation, True
             position += task.size
             if position > end_max:

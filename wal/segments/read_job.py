@@ -36,6 +36,7 @@ from wal.segments.segment import (
 )
 from wal.segments.segment_list import first_index_of, first_offset_of
 from wal.settings import BLOCK_BYTES
+from wal.system import folder_name
 
 INDEXES_MAX = 128
 HINTS_MAX = 1024
@@ -312,7 +313,7 @@ class StartStateReader:
 
 
 def _place(log: Log, access: SegmentAccess, info: SegmentInfo, start: int | None) -> tuple[str, GroupKey, int, int | None]:
-    path = f"{access.directory}/{log.topic}/{segment_name(log.partition, info.number)}"
+    path = f"{access.directory}/{folder_name(log.topic)}/{segment_name(log.partition, info.number)}"
     return path, log.key, info.end_position, start
 
 

@@ -38,6 +38,7 @@ from wal.segments.segment import (
     unpack_segment_header,
 )
 from wal.settings import BLOCK_BYTES, WalSettings
+from wal.system import folder_name
 
 STEP_BYTES = 1 << 20
 """Bytes of frames that a step reads."""
@@ -59,7 +60,7 @@ class SegmentFiles(NamedTuple):
 
     @property
     def directory(self) -> str:
-        return f"{self.root}/wal/{self.topic}"
+        return f"{self.root}/wal/{folder_name(self.topic)}"
 
     def path(self, info: SegmentInfo) -> str:
         return f"{self.directory}/{segment_name(self.group[1], info.number)}"

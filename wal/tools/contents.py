@@ -6,6 +6,7 @@ disappeared. An unfinished write at the end of the journal is left out.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -25,6 +26,7 @@ from wal.logs.directory import read_salt
 from wal.segments.durable import run_term
 from wal.segments.segment import GroupKey, SegmentInfo, SegmentReader, parse_segment_name, segment_name, unpack_segment_header
 from wal.settings import BLOCK_BYTES
+from wal.system import folder_name, name_of_folder
 
 TRIES = 5
 NO_LIMIT = (1 << 63) - 1
@@ -214,7 +216,7 @@ class Contents:
     problem: str
 
     def path(self, info: SegmentInfo) -> str:
-        return f"{self.directory}/wal/{self.topic}/{segment_name(self.key[1], info.number)}"
+        return f"{self.directory}/wal/{folder_name(self.topic)}/{segment_name(self.key[1], info.number)}"
 
     def rows(self, fs: FileSystem, span: Span) -> Iterator[FrameInfo]:
         """Raises FileNotFoundError when a segment has disappeared."""
@@ -225,7 +227,7 @@ class Contents:
                 yield from (row for row in rows if row.checksum != "ok" or (row.kind != "pad" and span.has_row(row)))
         yield from (row for row in self.journal if span.has_row(row))
         if self.problem:
-            yield bad_row(f"{self.directory}/wal/{self.topic}", 0, self.problem)
+            yield bad_row(f"{self.directory}/wal/{folder_name(self.topic)}", 0, self.problem)
 
     def next_index(self, last_index: int, runs: list[tuple[int, int, int]]) -> int:
         """First entry to show after `last_index` of an earlier state with `runs`: later ones may have been replaced by a new leader."""
@@ -248,7 +250,7 @@ class Place(NamedTuple):
 def locate(fs: FileSystem, path: str) -> Place | None:
     """The partitions that `path` means: a data directory, its folder `wal`, a topic's folder in it, or a segment in that. The last two need not
     exist. None for other paths."""
-    directory, rest = path, ""
+    directory, rest = path.replace(os.sep, "/"), ""
     while not fs.exists(f"{directory}/format"):
         if directory == parent(directory):
             return None
@@ -257,9 +259,9 @@ def locate(fs: FileSystem, path: str) -> Place | None:
         case [""] | ["wal"]:
             return Place(directory)
         case ["wal", topic]:
-            return Place(directory, topic)
+            return Place(directory, name_of_folder(topic))
         case ["wal", topic, name] if (found := parse_segment_name(name.replace(".idx", ".log"))) is not None:
-            return Place(directory, topic, found[0])
+            return Place(directory, name_of_folder(topic), found[0])
     return None
 
 

@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from os import PathLike, fspath
+from os import PathLike, fspath, sep
 from typing import NamedTuple
 
 from chronik._base.errors import DamageError
@@ -24,6 +24,7 @@ from wal.logs.directory import read_salt
 from wal.segments.segment import SegmentHeader, SegmentReader, check_index, parse_segment_name, segment_name, unpack_segment_header
 from wal.settings import BLOCK_BYTES
 from wal.snapshot import load_snapshot, snapshot_index
+from wal.system import folder_name, name_of_folder
 from wal.tools.contents import (
     TRIES,
     Contents,
@@ -112,7 +113,7 @@ def dump(path: Path, fs: FileSystem | None = None, span: Span = ALL, shown: Show
     `shown`: pass the same dictionary again to get only what is new since the last call. Raises FileNotFoundError when there is nothing at `path`.
     """
     fs = fs or RealFileSystem()
-    for source in _sources(fs, fspath(path).rstrip("/")):
+    for source in _sources(fs, fspath(path).replace(sep, "/").rstrip("/")):
         if isinstance(source, Contents):
             yield from _partition_rows(fs, source, span, {} if shown is None else shown)
         else:
@@ -169,7 +170,7 @@ def verify(path: Path, progress: Progress | None = None, fs: FileSystem | None =
     nothing at `path`.
     """
     fs = fs or RealFileSystem()
-    root = fspath(path).rstrip("/")
+    root = fspath(path).replace(sep, "/").rstrip("/")
     report = VerifyReport()
     if not find_files(fs, root):
         place = locate(fs, root)
@@ -233,7 +234,7 @@ def _size(fs: FileSystem, file: str) -> int:
 def stats(path: Path, fs: FileSystem | None = None) -> WalStats:
     """Counts and sizes of the partitions that `path` means, as for `dump`."""
     fs = fs or RealFileSystem()
-    root = fspath(path).rstrip("/")
+    root = fspath(path).replace(sep, "/").rstrip("/")
     found = WalStats(journal_files=sum(is_journal(file) for file in find_files(fs, root)))
     counts = [0] * (len(SIZE_BOUNDS_BYTES) + 1)  # entries by size: one count per bound, and one for larger entries
     for source in _sources(fs, root):
@@ -242,7 +243,7 @@ def stats(path: Path, fs: FileSystem | None = None) -> WalStats:
             rows = _partition_rows(fs, source, ALL, {})
         elif is_segment(source):
             partition, _ = parse_segment_name(source.rpartition("/")[2]) or (0, 0)
-            one = PartitionStats(parent(source).rpartition("/")[2], partition, 1, bytes=fs.size(source))
+            one = PartitionStats(name_of_folder(parent(source).rpartition("/")[2]), partition, 1, bytes=fs.size(source))
             rows = segment_rows(fs, source)
         else:
             continue
@@ -392,7 +393,9 @@ def _missing_segments(fs: FileSystem, directory: str, root: str) -> list[Problem
         loaded = load_checkpoint(fs, directory)
         groups = loaded.checkpoint.groups if loaded.checkpoint is not None else []
         needed = [(group, segment) for group in groups for segment in group.segments if segment.last_index >= group.first_index]
-        paths = [(f"{directory}/wal/{group.topic}/{segment_name(group.partition, segment.number)}", segment) for group, segment in needed]
+        paths = [
+            (f"{directory}/wal/{folder_name(group.topic)}/{segment_name(group.partition, segment.number)}", segment) for group, segment in needed
+        ]
         found = [problem for path, segment in paths if path.startswith(root) and (problem := _check_length(fs, path, segment)) is not None]
         if not found or load_checkpoint(fs, directory).sequence == loaded.sequence:
             break  # otherwise the node has replaced or deleted segments meanwhile

@@ -8,16 +8,16 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import socket
-from contextlib import AsyncExitStack, suppress
-from subprocess import DEVNULL
-from typing import Any
+from concurrent.futures import ThreadPoolExecutor
+from subprocess import DEVNULL, PIPE
+from typing import IO, Any
 
 from broker.config import NodeConfig
 from broker.io import helper
 from broker.node.health.problems import named
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
+from chronik import _processes as processes
 from chronik._base.address import host_of, join_address
 
 ARCHIVE = "diagnostics.tar.gz"
@@ -54,36 +54,37 @@ async def _run(state: TaskState, *arguments: str, token: str = "") -> Any:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CHRONIKCTL_")} | {"CHRONIKCTL_CONFIG": os.devnull}
     if token:
         environment["CHRONIKCTL_TOKEN"] = token
-    async with AsyncExitStack() as stack:
-        (stdout, out), (stderr, err) = await _stream(stack), await _stream(stack)
-        with out, err:
-            process = helper.launch(*arguments, "--format", "json", script="ctl.py", stdin=DEVNULL, stdout=out, stderr=err, env=environment)
-        stack.push_async_callback(asyncio.to_thread, helper.end, process)
-        with suppress(ProcessLookupError, PermissionError):  # it has ended, or its priority is lower already
-            os.setpriority(os.PRIO_PROCESS, process.pid, helper.NICENESS)
-        output, error = await asyncio.gather(stdout.read(), _follow(stderr, state))
+    process = helper.launch(*arguments, "--format", "json", script="ctl.py", stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
+    assert process.stdout is not None and process.stderr is not None
+    readers = ThreadPoolExecutor(2, "command")  # an event loop cannot watch pipes on every system
+    try:
+        processes.lower_priority(process.pid, helper.NICENESS)
+        result = asyncio.wrap_future(readers.submit(_read_all, process.stdout))
+        progress = asyncio.wrap_future(readers.submit(_follow, process.stderr, state))
+        output, error = await asyncio.gather(result, progress)
         code = await asyncio.to_thread(process.wait)
+    finally:
+        readers.shutdown(wait=False)
+        await asyncio.to_thread(helper.end, process)
     try:
         return json.loads(output)
     except ValueError:
         raise Refused("failed", error or f"its process ended with {code}", f"run kraft-ctl {arguments[0]} on the machine of the node") from None
 
 
-async def _stream(stack: AsyncExitStack) -> tuple[asyncio.StreamReader, socket.socket]:
-    """A reader of what is written to the socket."""
-    ours, theirs = socket.socketpair()
-    reader, writer = await asyncio.open_connection(sock=ours)
-    stack.callback(writer.close)
-    return reader, stack.enter_context(theirs)
+def _read_all(pipe: IO[bytes]) -> bytes:
+    with pipe:
+        return pipe.read()
 
 
-async def _follow(lines: asyncio.StreamReader, state: TaskState) -> str:
-    """Returns the last line that is no progress."""
+def _follow(pipe: IO[bytes], state: TaskState) -> str:
+    """Returns the last line that is no progress. Runs on a thread; the loop only reads the two numbers."""
     error = ""
-    async for line in lines:
-        if line.startswith(b'{"progress"'):
-            progress = json.loads(line)["progress"]
-            state.done, state.total = progress["done"], progress["total"]
-        else:
-            error = line.decode(errors="replace").strip()
+    with pipe:
+        for line in pipe:
+            if line.startswith(b'{"progress"'):
+                progress = json.loads(line)["progress"]
+                state.done, state.total = progress["done"], progress["total"]
+            else:
+                error = line.decode(errors="replace").strip()
     return error

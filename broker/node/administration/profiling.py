@@ -44,6 +44,8 @@ class Profiler:
         async with self._changing:
             if self._process is not None and self._process.returncode is None:
                 raise Refused("profile_running", "a profile is running", "POST /admin/profile/stop ends it")
+            if system.WINDOWS:
+                raise Refused("no_profiler", "a node on Windows cannot start py-spy", f"run it yourself: py-spy record --pid {os.getpid()}")
             program = shutil.which("py-spy", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
             if program is None:
                 command = shlex.join([sys.executable, "-m", "pip", "install", "py-spy"])

@@ -21,6 +21,7 @@ from broker.network.connection import Connection
 from broker.network.listener import KafkaListener
 from broker.security.caller import Caller
 from broker.security.session import Session
+from chronik import _processes as processes
 
 METHOD_OPEN, METHOD_PIECE, METHOD_CLOSE = "tunnel.open", "tunnel.piece", "tunnel.close"
 PIECE_BYTES = 256 << 10
@@ -66,7 +67,7 @@ class Tunnels:
                 end.send(OPENED)
             await _adopt(listener, end, caller)
             return
-        reader, writer = await asyncio.open_unix_connection(sock=end)
+        reader, writer = await asyncio.open_connection(sock=end)
         with closing(writer):
             try:
                 tunnel = await self._open(node, caller)
@@ -116,9 +117,9 @@ class Tunnels:
         listener, caller = self._listener(), msgspec.msgpack.decode(payload, type=Caller)
         if listener is None:
             return b""
-        own, other = socket.socketpair()
+        own, other = processes.socket_pair()
         await _adopt(listener, other, caller)
-        reader, writer = await asyncio.open_unix_connection(sock=own, limit=PIECE_BYTES)
+        reader, writer = await asyncio.open_connection(sock=own, limit=PIECE_BYTES)
         tunnel = token_hex(16).encode()
         self._ends[tunnel] = _FarEnd(reader, writer, self._expire(tunnel))
         return tunnel

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-import resource
+import platform
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -28,12 +29,11 @@ from chronik._base.address import join_address
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
+from wal import system
 from wal.entry import META_GROUP, META_TOPIC
 from wal.system import resident_bytes
 
 Json = Mapping[str, Any]
-
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class NodeView:
@@ -192,7 +192,6 @@ class NodeView:
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member
         first = config.open_listeners[0]
-        usage = resource.getrusage(resource.RUSAGE_SELF)
         disk = self._health.disk
         groups = list(member.driver.groups.values()) if member is not None else []
         led = sum(group.core.role == Role.LEADER for group in groups)
@@ -223,7 +222,7 @@ class NodeView:
             "machine": _machine(),
             "resources": {
                 "memory_bytes": resident_bytes(),
-                "cpu_seconds": round(usage.ru_utime + usage.ru_stime, 2),
+                "cpu_seconds": round(time.process_time(), 2),
                 "connections": base.stats.connections,
                 "log_memory_bytes": base.store.memory_bytes,
             },
@@ -233,14 +232,13 @@ class NodeView:
     def load(self) -> Json:
         apis = self._base.stats.apis.values()
         produce = [api for api in apis if api.name == "Produce"]
-        usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
             "ready": self.ready(["listener_closed"])[0] == 200,  # the supervisor would otherwise never finish its start
             "closed_listeners": [one.name for one in self._base.config.listeners if one.closed],
             "secured": self.secured(),
             "incarnation": self._base.incarnation,
             "requests": sum(api.requests for api in apis),
-            "cpu_seconds": round(usage.ru_utime + usage.ru_stime, 4),
+            "cpu_seconds": round(time.process_time(), 4),
             "produce_responses": sum(sum(api.latency_buckets) for api in produce),
             "produce_seconds": sum(api.latency_total_us for api in produce) / 1e6,
         }
@@ -256,12 +254,11 @@ class NodeView:
 
 
 def _machine() -> dict[str, Any]:
-    system = os.uname()
     return {
-        "system": f"{system.sysname} {system.release} {system.machine}",
+        "system": f"{platform.system()} {platform.release()} {platform.machine()}",
         "python": sys.version.partition(" ")[0],
         "cpus": os.cpu_count(),
-        "memory_bytes": os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES,
-        "load": [round(one, 2) for one in os.getloadavg()],
-        "open_files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        "memory_bytes": system.physical_memory_bytes(),
+        "load": [round(one, 2) for one in system.load_average()],
+        "open_files_max": system.descriptor_limit(),
     }

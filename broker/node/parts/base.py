@@ -11,7 +11,7 @@ from broker.config import NodeConfig
 from broker.io.environment import Environment
 from broker.io.failure import Failure
 from broker.io.links import Links
-from broker.io.machine import memory_budget_bytes, raise_descriptor_limit
+from broker.io.machine import memory_budget_bytes
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import Tasks
 from broker.io.watchdog import LoopWatchdog
@@ -34,6 +34,7 @@ from wal.logs.store import WalStore
 from wal.metrics import Histogram
 from wal.segments.rewriting import WORK_DIRECTORY
 from wal.settings import profile_limits
+from wal.system import raise_descriptor_limit
 from wal.troubles import Troubles
 from wal.twofold import copy_of, read_twofold
 

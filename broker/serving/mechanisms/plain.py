@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,6 @@ from broker.config import ListenerConfig
 from broker.security.mechanism import CHANGED, Identity, LoginError, LoginUnavailableError, Step
 from broker.security.scram import parse_plain
 from chronik._kafka.security.credentials import Credentials, find_for_plain, is_password
-from wal import system
 
 WAITING_MAX = 500
 """Logins that wait for their hash. Further ones are closed, and clients try again."""
@@ -67,5 +67,5 @@ class Passwords:
 
 def _lower_priority() -> None:
     """Requests go first. Linux has a priority for each thread; elsewhere this would be the process's."""
-    if system.LINUX:
+    if sys.platform == "linux":
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)

@@ -47,7 +47,7 @@ def test_rests_interrupt_a_process_without_disturbing_its_pipes() -> None:
 def test_slow_work_reads_in_small_pieces(slow: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data, pace, read, lengths = os.urandom(3 * READ_BYTES), Pace(2, float, 0), os.pread, []
     (tmp_path / "segment").write_bytes(data)
-    monkeypatch.setattr(os, "pread", lambda fd, length, position: lengths.append(length) or read(fd, length, position))
+    monkeypatch.setattr("wal.system.pread", lambda fd, length, position: lengths.append(length) or read(fd, length, position))
     pace.slow = slow
     with closing(PacedFileSystem(RealFileSystem(), pace).open(str(tmp_path / "segment"))) as file:
         assert file.pread(len(data) - 9, 7) == data[7:-2]

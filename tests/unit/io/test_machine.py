@@ -27,7 +27,7 @@ def test_memory_budget_follows_the_container_limit_or_the_configuration(tmp_path
 def test_descriptor_limit_is_raised_and_a_part_is_reserved() -> None:
     program = (
         "import resource\n"
-        "from broker.io.machine import raise_descriptor_limit\n"
+        "from wal.system import raise_descriptor_limit\n"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (64, 400))\n"
         "print(raise_descriptor_limit(), resource.getrlimit(resource.RLIMIT_NOFILE))\n"
     )

@@ -269,7 +269,7 @@ def test_interrupted_transfer_leaves_no_file_and_full_disk_has_its_own_error(tmp
 
     writer = receiver.meta.files.receiver.open(META_GROUP, 50, 1, 10)
     with monkeypatch.context() as patch:
-        patch.setattr("wal.filesystem.os.pwrite", no_space)
+        patch.setattr("wal.system.pwrite", no_space)
         with pytest.raises(DiskFullError):
             writer.write(0, b"x")
     writer.abort()

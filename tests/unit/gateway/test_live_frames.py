@@ -1,7 +1,6 @@
-"""The gateway process takes connections from its node."""
+"""The gateway process limits what a client of the live feed may send."""
 
 import asyncio
-import socket
 from unittest.mock import Mock
 
 import pytest
@@ -9,25 +8,6 @@ from uvicorn.config import Config
 from uvicorn.server import ServerState
 
 from gateway.live.server import Connection
-from gateway.process import Server
-from tests.conditions import until
-
-
-async def test_all_waiting_connections_are_taken_in_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    taken: list[None] = []
-
-    async def close(_server: Server, connection: socket.socket, _handover: object) -> None:
-        taken.append(connection.close())
-
-    monkeypatch.setattr(Server, "_open", close)
-    node, own = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with node, own, socket.socket() as client:
-        for _ in range(8):
-            socket.send_fds(node, [b"{}"], [client.fileno()])
-        Server(own)
-        await until(lambda: taken)
-        asyncio.get_running_loop().remove_reader(own)
-    assert len(taken) == 8
 
 
 @pytest.mark.slow
