@@ -1,6 +1,6 @@
-"""The requests of a backup, and the time of its restore: `python -m benchmarks.backup`. Exits with 1 if a target is missed.
+"""The targets of backup and restore: `python -m benchmarks.backup [requests] [restore]`. Exits with 1 if one is missed.
 
-Three nodes write to a bucket on loopback that counts requests and delays each response.
+The bucket is on loopback, counts requests and delays each response. `benchmarks/restore.py` has the restore's measurements.
 """
 
 from __future__ import annotations
@@ -8,21 +8,19 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from confluent_kafka import Producer
 
 from benchmarks.processes import Children
+from benchmarks.restore import RestoreRun, timed_restore
 from benchmarks.systems.base import wait_until
 from benchmarks.tiering import DELAY_MS, Run, TieredChronik, _create, _requests
 from broker.backup.archive import DATA, Archive
 from broker.remote.bucket import open_bucket
 from broker.remote.limits import DEFAULT_LIMITS
-from cli import restore
-from cli.config import load, node_config
 
 INTERVAL_S = 5
 QUIET_S = DEFAULT_LIMITS.lease_ms / 1000 + 2 * INTERVAL_S
@@ -70,20 +68,30 @@ class BackupRun(Run):
                 sys.exit("the backup lacks records")
             print(f"slow: a record for each of {partitions:,} partitions takes {last.number - first.number} backups, {objects} data objects", end="")
             print(f" and {requests} requests, those for the owner included\nidle: no request in the next {QUIET_S:.0f} s")
-            start, config = time.perf_counter(), node_config(load({"data_dir": str(self._directory / "restored")}, {}, None))
-            restore.run(replace(config, remote=replace(remote, url="")), remote.url)
-            print(f"restore: {time.perf_counter() - start:.1f} s with {DELAY_MS} ms per request")
+            restored = timed_restore(self._children, self._directory / "restored", remote)
+            print(f"restore: {restored.seconds:.1f} s with {DELAY_MS} ms per request")
         return objects < partitions / 10
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--partitions", type=int, default=1000)
+    parser.add_argument("targets", nargs="*", metavar="TARGET", help="requests or restore; default: both")
+    parser.add_argument("--partitions", type=int, default=1000, help="of the target requests")
+    parser.add_argument("--megabytes", type=int, default=400, help="the smaller backup of the target restore; the other has ten times as much")
+    parser.add_argument("--rounds", type=int, default=3, help="pairs of a restore and a plain download")
     arguments = parser.parse_args()
     children = Children()
     children.guard()
-    with TemporaryDirectory() as directory:
-        met = BackupRun(arguments, children, Path(directory)).measure(arguments.partitions)
+    targets: dict[str, Callable[[Path], bool]] = {
+        "requests": lambda directory: BackupRun(arguments, children, directory).measure(arguments.partitions),
+        "restore": lambda directory: RestoreRun(arguments, children, directory).measure(),
+    }
+    if unknown := set(arguments.targets) - targets.keys():
+        parser.error(f"there is no target {min(unknown)}")
+    met = True
+    for name in arguments.targets or targets:
+        with TemporaryDirectory() as directory:
+            met &= targets[name](Path(directory))
     sys.exit(0 if met else 1)
 
 

@@ -53,6 +53,9 @@ SetFlag = Annotated[
 ]
 KafkaSettingFlag = Annotated[list[str] | None, typer.Option("--kafka-setting", help="Set a Kafka broker setting, as name=value; may be repeated.")]
 RestoreFlag = Annotated[str | None, typer.Option("--restore-from", help="URL of a backup with which a new cluster begins.")]
+RestoreAtFlag = Annotated[
+    str | None, typer.Option("--restore-at", help="With --restore-from: take the newest backup at or before this time, as in 2026-12-17T09:30 or 2h.")
+]
 PartialFlag = Annotated[bool, typer.Option("--allow-partial", help="With --restore-from: go on without missing or damaged objects.")]
 PathFlag = Annotated[Path, typer.Option("--path", help="File or directory of the log.")]
 TextOrJson = Annotated[str, typer.Option("--format", help="text or json.")]
@@ -123,11 +126,11 @@ def version() -> None:
     print(describe())
 
 
-def _check_partial(allow_partial: bool, restore_from: str | None) -> None:
-    if allow_partial and restore_from is None:
+def _check_restore_flags(restore_from: str | None, restore_at: str | None, allow_partial: bool) -> None:
+    if restore_from is None and (allow_partial or restore_at is not None):
         from cli.exits import Exit, StartError
 
-        raise StartError(Exit.USAGE, "--allow-partial needs --restore-from")
+        raise StartError(Exit.USAGE, f"{'--allow-partial' if allow_partial else '--restore-at'} needs --restore-from")
 
 
 @app.command()
@@ -149,6 +152,7 @@ def start(
     kafka_setting: KafkaSettingFlag = None,
     extra: SetFlag = None,
     restore_from: RestoreFlag = None,
+    restore_at: RestoreAtFlag = None,
     take_over: Annotated[bool, typer.Option("--take-over", help="With --restore-from: lock the old cluster out of that URL.")] = False,
     allow_partial: PartialFlag = False,
 ) -> None:
@@ -169,12 +173,12 @@ def start(
         "log_format": log_format,
     }
     settings = _settings(config, flags, extra, kafka_setting)
-    _check_partial(allow_partial, restore_from)
+    _check_restore_flags(restore_from, restore_at, allow_partial)
     if restore_from is not None:
         from cli import restore
         from cli.config import node_config
 
-        restore.run(node_config(settings), restore_from, take_over, asks_seeds=True, allows_partial=allow_partial)
+        restore.run(node_config(settings), restore.read_request(restore_from, restore_at, take_over, allow_partial))
     elif take_over:
         from cli.exits import Exit, StartError
 
@@ -195,6 +199,7 @@ def dev(
     restart: Annotated[bool, typer.Option("--restart", help="Restart nodes that crash. By default they stay down.")] = False,
     kafka_setting: KafkaSettingFlag = None,
     restore_from: RestoreFlag = None,
+    restore_at: RestoreAtFlag = None,
     allow_partial: PartialFlag = False,
     host: Annotated[str, typer.Option("--host", help="Address that Kafka, registry and REST proxy bind. 0.0.0.0 opens them to all.")] = "127.0.0.1",
     advertised_host: Annotated[str | None, typer.Option("--advertised-host", help="Host for clients; unset: the address that they used.")] = None,
@@ -207,7 +212,7 @@ def dev(
     settings = _pairs(kafka_setting, "--kafka-setting")
     _warn(load({}, {}, None, settings))
     _text_or_json(output_format)
-    _check_partial(allow_partial, restore_from)
+    _check_restore_flags(restore_from, restore_at, allow_partial)
     raise typer.Exit(
         run(
             DevOptions(
@@ -220,6 +225,7 @@ def dev(
                 settings,
                 workers=workers,
                 restore_from=restore_from,
+                restore_at=restore_at,
                 allow_partial=allow_partial,
                 hosts=read_hosts(host, advertised_host, ("--host", "--advertised-host")),
             )

@@ -52,6 +52,7 @@ class DevOptions:
     ready_seconds: float = READY_SECONDS
     workers: int = 1
     restore_from: str | None = None
+    restore_at: str | None = None
     allow_partial: bool = False
     hosts: Hosts = field(default_factory=Hosts)
 
@@ -341,14 +342,16 @@ class DevCluster:
             self._kill.set()
         self._stop.set()
 
-    def restore(self, url: str, allows_partial: bool) -> None:
-        """Fill the first node's directory from a backup. Call it before `run`."""
+    def restore(self, url: str, at: str | None, allows_partial: bool) -> None:
+        """Fill the directories of all nodes from a backup. Call it before `run`."""
         from cli import restore
         from cli.config import load, node_config
 
+        request = restore.read_request(url, at, allows_partial=allows_partial)
         self._prepare()
         keys = {name: value for name, value in os.environ.items() if name.startswith("CHRONIK_REMOTE_")}
-        restore.run(node_config(load({}, keys, self._plans[0].config_path)), url, allows_partial=allows_partial)
+        configs = [node_config(load({}, keys, plan.config_path)) for plan in self._plans]
+        restore.run_together(configs, request, other_prefix="choose another --data-dir")
 
     def _prepare(self) -> None:
         first, last = outgoing_ports()
@@ -487,6 +490,6 @@ def run(options: DevOptions) -> int:
     """Run the cluster until a signal. Raises ConfigError and StartError for problems that the user can solve."""
     cluster = DevCluster(options)
     if options.restore_from is not None:
-        cluster.restore(options.restore_from, options.allow_partial)
+        cluster.restore(options.restore_from, options.restore_at, options.allow_partial)
     with asyncio.Runner(loop_factory=system.standard_loop) as runner:
         return runner.run(cluster.run())

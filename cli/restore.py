@@ -1,136 +1,161 @@
-"""`--restore-from`: fills an empty data directory from a backup before the node starts (`broker.backup.restoring`)."""
+"""`--restore-from`: fills the empty data directories of a new cluster from a backup, before its nodes start (docs/adr/0103).
+
+Checks the flags and what is on this machine. Then the lowest seed leads (`cli.restoring.creator`), and the other seeds follow.
+"""
 
 from __future__ import annotations
 
-import secrets
-import shutil
-import sys
-import time
-from collections.abc import Sequence
-from dataclasses import replace
+import asyncio
+from collections.abc import Coroutine, Sequence
+from contextlib import AsyncExitStack, suppress
+from datetime import datetime
 
-import msgspec
-
-from broker.backup.archive import Archive, BackupError, Damaged, Manifest
-from broker.backup.losses import Losses, moment
-from broker.backup.restoring import restore, take_over
 from broker.config import NodeConfig
-from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
-from broker.metadata.records import PrefixClaimed
-from broker.remote.access import BucketAccess
-from broker.remote.bucket import BucketError, open_bucket
-from chronik._base.errors import WalError
-from chronik._kafka.records.reader import newest_timestamp
+from broker.metadata.joining.bootstrap import ClusterInfo
+from chronik._base.errors import DataDirectoryError
+from chronik._kafka.client.values.moment import read_moment_ms
 from cli import file_modes
-from cli.config.kafka_directories import has_data, mark
 from cli.exits import Exit, StartError
-from cli.restore_seeds import wait_for_empty_seeds
-from cli.start import check_not_kafkas, prepare_directory
-from wal import system
-from wal.filesystem import RealFileSystem
-from wal.logs.directory import mark_for_ranges
-from wal.logs.store import WalStore
-from wal.settings import WalSettings
+from cli.restoring.creator import Creator
+from cli.restoring.deciding import Request
+from cli.restoring.folder import cluster_of
+from cli.restoring.machine import EXPECTED, Machine, failure_of
+from cli.restoring.messages import Failure, Wanted
+from cli.restoring.report import Notices, amount, other_origin, say
+from cli.restoring.seeds import Seeds
+from cli.start import check_not_kafkas, check_ports, has_workers, prepare_directory
 
-REPORT_FILE = "restored.txt"
+ASK_SEEDS_S = 1.0
+TELL_S = 3.0
+"""How long a node that has ended or failed waits for the creator to ask."""
+ANSWER_S = 0.05
+"""For its last answer to leave."""
 
 
-def run(config: NodeConfig, url: str, takes_over: bool = False, asks_seeds: bool = False, allows_partial: bool = False) -> None:
-    """Restore, if this node creates the cluster and has not done so yet. Writes to the bucket only if it `takes_over`. Raises StartError.
-
-    `asks_seeds`: the other seeds are started independently, and may have a cluster already. `allows_partial`: see `Losses`.
-    """
-    directory, creator = config.data_dir, min((seed.node_id for seed in config.seeds), default=config.node_id)
-    report, heading = directory / REPORT_FILE, f"Restored from {url}\n"
+def read_request(url: str, at: str | None, takes_over: bool = False, allows_partial: bool = False) -> Request:
+    """Raises StartError."""
     if takes_over and allows_partial:
         reason = "the new cluster would delete the objects that a repair needs"
         raise StartError(Exit.USAGE, f"--allow-partial does not go with --take-over, because {reason}; give it another remote.url instead")
-    if creator < 0:
-        raise StartError(
-            Exit.USAGE, "--restore-from needs the ids of all nodes; for this start, write them in controller.quorum.voters or seed_nodes"
-        )
-    if config.node_id != creator:
-        print(f"Node {creator} restores the backup if it has --restore-from; this node only joins it.", file=sys.stderr)
-        return
-    if has_data(directory):
-        if report.exists() and report.read_text("utf-8").startswith(heading):
-            return
-        raise StartError(Exit.DATA_DIRECTORY, f"--restore-from needs an empty data directory, but {directory} has data; choose another or empty it")
-    if config.remote.url.rstrip("/") == url.rstrip("/") and not takes_over:
+    try:
+        at_ms = None if at is None else read_moment_ms(at, datetime.now())
+    except ValueError as error:
+        raise StartError(Exit.USAGE, f"--restore-at {error}") from None
+    return Request(Wanted(url.rstrip("/"), " ".join((at or "").split())), at_ms, takes_over, allows_partial)
+
+
+def run(config: NodeConfig, request: Request) -> None:
+    """Take part in the restore, unless this node has done so. Writes to the bucket only for a takeover. Raises StartError."""
+    seeds = [seed.node_id for seed in config.seeds] or [config.node_id]
+    if min(seeds) < 0:
+        advice = "for this start, write them in controller.quorum.voters or seed_nodes"
+        raise StartError(Exit.USAGE, f"--restore-from needs the ids of all nodes; {advice}")
+    if config.node_id not in seeds:
+        say("Only seed nodes download a share of the backup; this node joins them afterwards.")
+    elif config.node_id == min(seeds):
         advice = "add --take-over if this cluster replaces the old one; for a rehearsal, give it another remote.url or none"
-        advice = "with --allow-partial, give the new cluster another remote.url" if allows_partial else advice
-        raise StartError(Exit.USAGE, f"remote.url is the backup that is restored; {advice}")
-    check_not_kafkas(directory)
+        run_together([config], request, "with --allow-partial, give the new cluster another remote.url" if request.allows_partial else advice)
+    elif not _is_member(config, request.wanted, must_be_restored=False):
+        _complete(_follow(config, request), request)
+
+
+def run_together(configs: Sequence[NodeConfig], request: Request, other_prefix: str) -> None:
+    """Like `run`, for the creator and any other seeds, all in this process. `other_prefix`: the advice if it would write to the backup."""
+    if _is_member(configs[0], request.wanted, must_be_restored=True):
+        return
+    if configs[0].remote.url.rstrip("/") == request.wanted.url and not request.takes_over:
+        raise StartError(Exit.USAGE, f"remote.url is the backup that is restored; {other_prefix}")
+    _complete(_lead(configs, request), request)
+
+
+def _is_member(config: NodeConfig, wanted: Wanted, must_be_restored: bool) -> bool:
+    """Whether the node has a cluster. Raises StartError if that is not the one that the flags ask for. A node that has joined has no report."""
+    directory = config.data_dir
+    try:
+        cluster_id = cluster_of(directory)
+    except DataDirectoryError as error:
+        raise StartError(Exit.DATA_DIRECTORY, str(error)) from error
+    if not cluster_id:
+        return False
+    origin = other_origin(directory, cluster_id, wanted)
+    if origin:
+        text = f"nothing is restored, because {directory} has the cluster of another restore ({origin})"
+        raise StartError(Exit.DATA_DIRECTORY, f"{text}. To keep it, remove {wanted.flags}; to replace it, empty the data directories of all nodes")
+    if origin is None and must_be_restored:
+        raise StartError(Exit.DATA_DIRECTORY, f"--restore-from needs an empty data directory, but {directory} has data; choose another or empty it")
+    return True
+
+
+def _complete(work: Coroutine[None, None, Machine], request: Request) -> None:
+    try:
+        machine = asyncio.run(work)
+    except EXPECTED as error:
+        raise _as_error(failure_of(error, request.allows_partial)) from error
+    if machine.report:
+        say(machine.report.rstrip("\n"))
+
+
+def _as_error(failure: Failure) -> StartError:
+    return StartError(Exit(failure.exit_code), failure.text)
+
+
+def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
+    """The checks of a start come first, because a restore takes long. They also find workers of the old cluster that still run."""
+    check_not_kafkas(config.data_dir)
     file_modes.restrict_new_files()
     prepare_directory(config)
-    try:
-        if url.startswith("file://") and not system.path_of_url(url).is_dir():
-            raise BackupError(f"{url} is not a directory")
-        bucket = open_bucket(replace(config.remote, url=url))
-        archive = Archive(bucket)
-        manifest, skipped = _newest(archive, allows_partial)
-        if asks_seeds:
-            wait_for_empty_seeds(config)
-            manifest, skipped = _newest(archive, allows_partial)  # the wait may have been long
-        if (size_bytes := manifest.size_bytes()) > (free_bytes := shutil.disk_usage(directory).free):
-            raise BackupError(f"the backup has {size_bytes:,} bytes, but {directory} has room for {free_bytes:,}; give this node a larger disk")
-        cluster_id, claim = secrets.token_hex(16), None
-        if takes_over:
-            claim = take_over(bucket, manifest.origin, cluster_id, secrets.token_hex(8), f"the restore on node {config.node_id}")
-            manifest = archive.newest() or manifest  # the old cluster may have run until now
-        print(f"Restoring backup {manifest.number}: {manifest.size_bytes():,} bytes", file=sys.stderr)
-        if config.kafka_setup:
-            mark(directory)
-        prefixes = _fill(config, archive, manifest, cluster_id, claim, losses := Losses(allows_partial))
-        report.write_text(heading + describe(manifest, prefixes, takes_over, losses.lines, skipped), "utf-8")
-    except (BackupError, BucketError, WalError, OSError) as error:
-        advice = f"; empty {directory} before the next attempt" if has_data(directory) else ""
-        if isinstance(error, Damaged) and not allows_partial:
-            advice += ". If the object cannot be repaired, --allow-partial restores the rest, with another remote.url and without --take-over"
-        raise StartError(Exit.UNEXPECTED, f"the restore has failed: {error}{advice}") from error
-    print(report.read_text("utf-8"), end="", file=sys.stderr)
+    if not has_workers(config):
+        check_ports(config)
+        return Machine(config, [config], wanted)
+    from cli import workers  # slow to import
+
+    return Machine(config, workers.checked_configs(config), wanted)
 
 
-def _newest(archive: Archive, allows_partial: bool) -> tuple[Manifest, list[str]]:
-    """Also returns why newer manifests were passed over."""
-    skipped: list[str] = []
-    for found in archive.newest_first():
-        if isinstance(found, Manifest):
-            return found, skipped
-        if not allows_partial:
-            raise found
-        skipped.append(str(found).partition(";")[0])
-    if skipped:
-        raise BackupError(f"no manifest can be used: {skipped[0]}")
-    raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
+async def _lead(configs: Sequence[NodeConfig], request: Request) -> Machine:
+    machines = [_machine(config, request.wanted) for config in configs]
+    if machines[0].failure is not None:
+        raise _as_error(machines[0].failure)
+    all_seeds = [Seeds(machine) for machine in machines]
+    async with AsyncExitStack() as stack:
+        for seeds in all_seeds:
+            await stack.enter_async_context(seeds.connected())
+        await Creator(machines[0], all_seeds[0], request).run()
+    return machines[0]
 
 
-def _fill(config: NodeConfig, archive: Archive, manifest: Manifest, cluster_id: str, claim: PrefixClaimed | None, losses: Losses) -> set[str]:
-    """The identity is saved last: without it, no node starts with these logs."""
-    files, directory = RealFileSystem(), str(config.data_dir)
-    settings = WalSettings(segment_bytes=config.storage.segment_size_bytes)
-    store = WalStore.open(files, directory, settings, newest_timestamp, lambda: time.time_ns() // 1_000_000)
-    try:
-        mark_for_ranges(files, directory)
-        store.access.ranges = True
-        prefixes = restore(archive, manifest, store, config, BucketAccess(), cluster_id, claim, losses)
-    finally:
-        store.close()
-    identity = as_member(new_identity(config.node_id, secrets.token_hex(16)))
-    IdentityStore(files, directory).save(msgspec.structs.replace(identity, cluster_id=cluster_id, generation=0))
-    return prefixes
+async def _follow(config: NodeConfig, request: Request) -> Machine:
+    """Serve the creator's orders until the last one, or until there is a cluster to join."""
+    machine = _machine(config, request.wanted)
+    seeds = Seeds(machine)
+    creator = min(seeds.others, default=config.node_id)
+    notices = Notices()
+    async with seeds.connected():
+        while not machine.has_ended:
+            answers = await seeds.infos()
+            clusters = {answer.cluster_id for answer in answers.values() if isinstance(answer, ClusterInfo) and answer.cluster_id}
+            machine.collect()
+            if machine.plan is None and (clusters or not answers):
+                say("Nothing is downloaded, because the cluster exists; this node joins it.")
+                return machine
+            if machine.plan is not None and clusters - {machine.plan.cluster_id}:
+                text = f"{config.data_dir} has an unfinished restore, but the other seeds have another cluster"
+                raise StartError(Exit.DATA_DIRECTORY, f"{text}; empty the directory to join it")
+            if machine.failure is not None:
+                break
+            leader = answers[creator]
+            is_led = isinstance(leader, ClusterInfo) and leader.restoring
+            notices.waiting([] if is_led else [f"node {creator} leads it; start that node with {request.wanted.flags}"])
+            if machine.done_bytes < machine.total_bytes:
+                notices.progress(f"Restoring: this node has {amount(machine.done_bytes, machine.total_bytes)}")
+            await _wait(seeds.told, ASK_SEEDS_S)
+        await _wait(seeds.told, TELL_S)
+        await asyncio.sleep(ANSWER_S)
+    if machine.failure is not None:
+        raise _as_error(machine.failure)
+    return machine
 
 
-def describe(manifest: Manifest, prefixes: set[str], taken_over: bool, faults: Sequence[str], skipped: Sequence[str] = ()) -> str:
-    saved = moment(manifest.time_ms)
-    lines = [f"Saved at {saved}, with these faults:" if faults or skipped else f"Complete up to {saved}. No transaction is torn."]
-    lines += [f"{reason}, so everything after that time is lost." for reason in skipped]
-    if faults:
-        lines += [*faults, "Transactions that wrote to these partitions may be torn. No aborted record appears."]
-    lines += [f"Tiered records stay in {url}, so keep it. Only their indexes were read; run kraft-ctl remote verify." for url in sorted(prefixes)]
-    if taken_over:
-        lines.append("The old cluster can no longer change the bucket.")
-    elif prefixes:
-        advice = "" if faults or skipped else " --take-over prevents that."
-        lines.append(f"The old cluster still owns its prefix, and deletes tiered records there if it runs.{advice}")
-    return "\n".join(lines) + "\n"
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(event.wait(), seconds)

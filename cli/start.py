@@ -27,6 +27,7 @@ from chronik._base.address import host_of
 from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
 from cli.exits import Exit, StartError, check_port, explain, next_command
+from cli.restoring.folder import check_no_restore
 from cli.worker_directories import with_data
 from wal import system
 from wal.settings import WalSettings
@@ -55,6 +56,7 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
         _log_hot_modules(is_server=not follows and run_node is None)
         file_modes.restrict_new_files()
         check_not_kafkas(config.data_dir)
+        check_no_restore(config.data_dir)
         on_ready = _remember_setup(config)
         _start_audit_log(config)
         if has_workers(config):

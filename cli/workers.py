@@ -64,6 +64,15 @@ def plans(config: NodeConfig, number: int) -> list[WorkerPlan]:
 
 
 def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPlan:
+    own = _config_of(config, number, port, workers)
+    command = [*chronik.program(), "start", "--as-worker"]
+    environment = {name: text for name, text in os.environ.items() if name not in _OWN} | to_variables(own)
+    socket = socket_path(run_directory(config.data_dir), number)
+    other_dirs = [own.storage.snapshot_dir] if config.storage.given_snapshot_dir else []
+    return WorkerPlan(number, own.node_id, port, socket, own.data_dir, command, environment, other_dirs)
+
+
+def _config_of(config: NodeConfig, number: int, port: int, workers: int) -> NodeConfig:
     raft_host, raft_port = config.raft_host, port + 1 if number else config.raft_port
     advertised, _ = split_address(config.advertised_raft_address, "cluster.advertised_node_addr")
     if not config.cluster_enabled:  # only the workers of this machine are the cluster
@@ -77,7 +86,7 @@ def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPla
     share = min(config.workers.memory_limit, total_memory(config.workers) // max(workers, config.workers.max))
     budget = config.kafka.get("queued.max.request.bytes", str(share // BUDGET_SHARE))
     kafka = {**config.kafka, "broker.rack": config.kafka.get("broker.rack") or f"node-{config.node_id}", "queued.max.request.bytes": budget}
-    own = replace(
+    return replace(
         as_worker(config, number),
         node_id=first.node_id + WORKER_STRIDE * number,
         data_dir=data_dir,
@@ -97,9 +106,6 @@ def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPla
         seeds=config.seeds or ((first,) if number else ()),
         kafka=kafka,
     )
-    command = [*chronik.program(), "start", "--as-worker"]
-    environment = {name: text for name, text in os.environ.items() if name not in _OWN} | to_variables(own)
-    return WorkerPlan(number, own.node_id, port, socket, data_dir, command, environment, [snapshot_dir] if snapshots else [])
 
 
 def _listeners(config: NodeConfig, first_port: int) -> list[ListenerConfig]:
@@ -196,19 +202,18 @@ def only_supervisor(data_dir: Path) -> Iterator[None]:
             file.truncate(0)
 
 
-def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool) -> int:
-    """Run the workers until a signal. `on_ready`: called when all of them serve clients. `follows`: whether they end with this process."""
-    if follows:
-        os.environ["CHRONIK_PARENT_PID"] = str(os.getpid())  # the workers inherit it
+def _wanted(config: NodeConfig) -> int:
+    return max(count(config), config.workers.min)
+
+
+def _checked_plans(config: NodeConfig) -> list[WorkerPlan]:
+    """The workers with which this machine starts. Raises StartError if it lacks memory, ports or a volume for them."""
+    number = max(_wanted(config), with_data(config.data_dir))
     try:
-        wanted = max(count(config), config.workers.min)
-        number = max(wanted, with_data(config.data_dir))
         planned = plans(config, number)
         check_limits(config)
     except ConfigError as error:
         raise StartError(Exit.USAGE, str(error)) from error
-    if number > wanted:
-        log.warning("starting %d workers instead of %d, because the others have data; remove them with POST /scale", number, wanted)
     check_memory(config, number)
     check_volume(config.data_dir, number)
     if not any(running_pid(plan) for plan in planned):
@@ -216,6 +221,23 @@ def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool) -> int:
             check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
         for plan in planned:
             _check_ports(config, plan)
+    return planned
+
+
+def checked_configs(config: NodeConfig) -> list[NodeConfig]:
+    """The configurations of the workers that `run` would start. Raises StartError as it does."""
+    planned = _checked_plans(config)
+    return [_config_of(config, plan.number, plan.kafka_port, len(planned)) for plan in planned]
+
+
+def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool) -> int:
+    """Run the workers until a signal. `on_ready`: called when all of them serve clients. `follows`: whether they end with this process."""
+    if follows:
+        os.environ["CHRONIK_PARENT_PID"] = str(os.getpid())  # the workers inherit it
+    planned = _checked_plans(config)
+    number = len(planned)
+    if number > _wanted(config):
+        log.warning("starting %d workers instead of %d, because the others have data; remove them with POST /scale", number, _wanted(config))
     with only_supervisor(config.data_dir):
         for worker, path in sockets_in(run_directory(config.data_dir)).items():
             if worker >= number:

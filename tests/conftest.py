@@ -57,6 +57,7 @@ SLOW = (
     "simulation/test_tasks.py",
     "simulation/test_undelete.py",
     "integration/test_restore.py",
+    "integration/test_restore_shares.py",
     "integration/test_diagnostics.py",
     "integration/test_live_page.py",
     "integration/test_rest_steps.py",

@@ -5,11 +5,16 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from broker.backup.restoring import restore
+from broker.backup.filling import End, Filling, Source
+from broker.backup.losses import Losses
+from broker.backup.placing import Seat
+from broker.backup.restoring import first_term, new_image, write_metadata
 from broker.config import NodeConfig, StorageConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.metadata.builder import image_records
 from broker.metadata.image import MetadataImage
+from broker.metadata.records import encode_records
 from broker.partition.copy_state import CopyState
 from broker.partition.observer import split_state
 from broker.partition.state import decode_state
@@ -28,6 +33,7 @@ from wal.settings import WalSettings
 from wal.snapshot import SnapshotStore
 
 SMALL = WalSettings(journal_file_bytes=1 << 20, reserve_bytes=4096)
+CONFIG = NodeConfig(0, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
 
 
 class Restored(NamedTuple):
@@ -40,11 +46,30 @@ class Restored(NamedTuple):
     copies: dict[bytes, CopyState]
 
 
+def source_of(archive, manifest, seats, allows_partial=False):
+    image = new_image(manifest, manifest, archive.bucket.url, "cd" * 16, seats)
+    return Source(archive, access_to(archive.bucket), manifest, image, first_term(manifest, manifest), allows_partial)
+
+
+def fill(source, store, noted):
+    """All of a restore on node 0. `noted`: the groups with losses, which an earlier attempt has left."""
+    store.access.ranges = True
+    filling = Filling(source, store, CONFIG, set(noted), noted.add)
+    outcomes = filling.records()
+    outcomes += filling.groups({one.group: End(one.next_offset, one.is_short) for one in outcomes})
+    write_metadata(store, encode_records(list(image_records(source.image))), [ZERO], [])
+    return outcomes
+
+
 def restored(archive, manifest=None, losses=None):
-    files, config = MemoryFileSystem(Random(0)), NodeConfig(0, Path("data"), StorageConfig(Path("data/wal"), Path("data/snapshots")))
+    files, losses = MemoryFileSystem(Random(0)), losses or Losses()
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
-        store.access.ranges = True
-        restore(archive, manifest or archive.newest(), store, config, access_to(archive.bucket), "cd" * 16, losses=losses)
+        outcomes = fill(source_of(archive, manifest or archive.newest(), [Seat(0)], losses.allowed), store, set())
+    losses.lines += [line for one in outcomes for line in one.lines]
+    return contents(archive, files)
+
+
+def contents(archive, files):
     with closing(WalStore.open(files, "data", SMALL, wall_ms=lambda: 1)) as store:
         found = Restored(read_image(store.groups[META_GROUP], SnapshotStore(files, "data", "none")), {}, {}, {}, {})
         assert all(one.first_voters == (ZERO,) for topic in found.image.topics.values() for one in topic.partitions)

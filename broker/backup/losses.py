@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
@@ -22,16 +22,23 @@ def moment(time_ms: int) -> str:
 
 @dataclass(slots=True)
 class Losses:
-    """`allowed`: the restore goes on without objects that are missing or damaged. `lines`: one for each fault of a partition or group."""
+    """`allowed`: the restore goes on without objects that are missing or damaged. `lines`: one for each fault of a partition or group.
+
+    `causes`: those of the lines that name an object. `before_loss`: called before the restore goes on without one.
+    """
 
     allowed: bool = False
     lines: list[str] = field(default_factory=list)
+    causes: list[str] = field(default_factory=list)
+    before_loss: Callable[[], None] = lambda: None
 
     def accept(self, name: str, error: Damaged) -> None:
         """Raises `error` unless losses are allowed."""
         if not self.allowed:
             raise error
-        self.lines.append(f"{name}: {error}")
+        self.before_loss()
+        self.causes.append(f"{name}: {error}")
+        self.lines.append(self.causes[-1])
 
     def offsets(self, name: str, first: int, end: int) -> None:
         if first < end:

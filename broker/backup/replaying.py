@@ -1,4 +1,8 @@
-"""Replays the chain of one partition into an empty log, and ends its open transactions. Blocks."""
+"""Replays the chain of one partition into a log, and ends its open transactions. Blocks.
+
+The log may hold the beginning of the same replay, if that had no losses. The entries after the chain follow from the partition's state alone, so
+they are the same wherever a replay was interrupted.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,8 @@ from chronik._kafka.records.control import Marker, marker_batch
 from raft.api import Clock, Group
 from wal.api import AppliedState, GroupLog, StartState, WalStore
 from wal.entry import Entry, EntryKind
+
+READ_BYTES = 4 << 20
 
 
 def empty_at(offset: int) -> bytes:
@@ -52,24 +58,53 @@ def _read_start(piece: Piece, downloads: Downloads, name: str, losses: Losses) -
         return Start(StartState(piece.index, 1, piece.end_offset, b"", empty_at(piece.end_offset)))
 
 
+def _rest(chain: Chain, log: GroupLog) -> Chain:
+    """The part of the chain that follows the log."""
+    if not log.last_index:
+        return chain
+    end = Piece("", 0, 0, 0, log.last_index, log.next_offset)
+    return msgspec.structs.replace(chain, start=end, pieces=tuple(piece for piece in chain.pieces if piece.index > log.last_index))
+
+
+def pieces_for(chain: Chain, log: GroupLog) -> tuple[Piece, ...]:
+    """The pieces that `replay` will take."""
+    pieces = _rest(chain, log).pieces
+    return (chain.start, *pieces) if chain.start else pieces
+
+
+def _open(log: GroupLog, start: Start | None, settings: TopicConfig, time_ms: int) -> Partition:
+    """The partition after all entries that the log has. It needs no timers and no Raft group."""
+    clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
+    partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
+    partition.configure(settings)
+    applied_index = partition.restore(begin(log, start.state) if start and not log.last_index else log.applied_state)
+    partition.attach(cast(Group, SimpleNamespace(log=log)))
+    log.capture_state = partition.capture
+    log.advance_commit(log.last_index)
+    while applied_index < log.last_index:
+        job = log.read_job(applied_index + 1, READ_BYTES)
+        job.run()
+        partition.apply(job.entries)
+        applied_index = job.entries[-1].index
+    return partition
+
+
 def replay(
     chain: Chain, downloads: Downloads, store: WalStore, log: GroupLog, settings: TopicConfig, manifest: Manifest, losses: Losses
 ) -> tuple[Partition, int]:
-    """Apply the chain as a follower would, which needs only the group's log and no timers. Then end the open transactions.
+    """Apply the chain as a follower would. Then end the open transactions.
 
     Also returns the offset that the chain has reached. Nothing after a lost piece is used, because it may have had the marker of an abort.
     """
     time_ms, name, whole, noted = manifest.time_ms, f"{log.topic}-{log.partition}", True, len(losses.lines)
+    rest = _rest(chain, log)
     start = _read_start(chain.start, downloads, name, losses) if chain.start else None
-    clock = cast(Clock, SimpleNamespace(now_ms=lambda: 0))
-    partition = Partition(log.topic, log.partition, log.group_id[:16], PartitionContext(clock, lambda: time_ms, lambda: False))
-    partition.configure(settings)
-    partition.restore(begin(log, start.state) if start else None)
-    partition.attach(cast(Group, SimpleNamespace(log=log)))
-    log.capture_state = partition.capture
+    if log.last_index and losses.causes:
+        raise BackupError("its start was lost since the last attempt; start again, and it is restored without it")
+    partition = _open(log, start, settings, time_ms)
     apply = partial(apply_entries, store, partition)
     try:
-        for entries in read_entries(chain, downloads.take):
+        for entries in read_entries(rest, downloads.take):
             apply(
                 [
                     Entry(one.term, one.index, EntryKind.NOOP, (), 0, 0, one.base_offset) if one.kind == EntryKind.CONFIGURATION else one
@@ -94,7 +129,7 @@ def replay(
     if settings.mirror and partition.copy_state.phase != PROMOTED:
         return partition, end_offset  # the source ends its own transactions
     term = log.hard_state.term
-    for producer_id, first_offset in list(partition.producers.transactions.open.items()):
+    for producer_id, first_offset in sorted(partition.producers.transactions.open.items(), key=lambda item: item[1]):
         if not whole:
             losses.lines.append(f"{name}: the transaction that begins at offset {first_offset} is aborted, because its end is lost.")
         commit = whole and producer_id in manifest.committed
@@ -122,7 +157,7 @@ def flush(store: WalStore) -> None:
     while True:
         job = store.next_flush() or store.next_background()
         if store.disk_full:
-            raise BackupError("the disk is full; this node needs room for one replica of every partition")
+            raise BackupError("the disk is full; make room and start again, and the restore continues")
         if job is not None:
             job.run()
             job.complete()

@@ -102,6 +102,17 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
     }
 
 
+def own_raft_address(config: NodeConfig) -> str:
+    """The address of a node for its peers."""
+    if config.advertised_raft_address:
+        return config.advertised_raft_address
+    for seed in config.seeds:
+        if seed.node_id == config.node_id:
+            return seed.address
+    host = config.raft_host if not is_wildcard(config.raft_host) else config.advertised_host or "127.0.0.1"
+    return join_address(host, config.raft_port)
+
+
 class Links:
     """Implements `raft.api.Network`. `peers`: broker id -> "host:port" of the other nodes."""
 
@@ -118,14 +129,7 @@ class Links:
     @property
     def own_address(self) -> str:
         """Address of this node for its peers."""
-        config = self._config
-        if config.advertised_raft_address:
-            return config.advertised_raft_address
-        for seed in self.seeds:
-            if seed.node_id == config.node_id:
-                return seed.address
-        host = config.raft_host if not is_wildcard(config.raft_host) else config.advertised_host or "127.0.0.1"
-        return join_address(host, config.raft_port)
+        return own_raft_address(self._config)
 
     def address_of(self, node_id: int) -> str:
         """Address of this or another node; "" if unknown."""

@@ -33,6 +33,13 @@ def test_a_further_pod_restarts_none():
     assert three == four
 
 
+def test_all_pods_of_a_restore_are_seeds_and_get_its_time():
+    objects = render({"replicas": 5, "remote": {"restoreFrom": "s3://b/a", "restoreAt": "2026-12-17 09:30Z"}})
+    assert len(tomllib.loads(objects["ConfigMap", "chronik"]["data"]["chronik.toml"])["cluster"]["seed_nodes"]) == 5
+    variables = objects["StatefulSet", "chronik"]["spec"]["template"]["spec"]["containers"][0]["env"]
+    assert {"name": "RESTORE_AT", "value": "2026-12-17 09:30Z"} in variables
+
+
 def test_settings_arrive_as_typed():
     kafka = {"ssl.principal.mapping.rules": 'RULE:^CN=(\\w+)"<&$/$1/', "log.retention.bytes": 10**12, "auto.create.topics.enable": False}
     objects = render({"kafka": kafka | {"default": {"replication": {"factor": 5}}}})
@@ -68,6 +75,7 @@ def test_the_service_keeps_a_client_on_one_node():
         ({"kafka": {"log.retention.bytes": 2**53 + 1}}, "put it in quotes"),
         ({"remote": {"backupInterval": "60s"}}, "set remote.url"),
         ({"remote": {"url": "s3://b/a", "restoreFrom": "s3://b/a/"}}, "another prefix"),
+        ({"remote": {"restoreAt": "2h"}}, "set remote.restoreFrom"),
         ({"replicaCount": 3}, "replicaCount"),
     ],
 )

@@ -35,7 +35,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl
 from chronik._kafka.security.credentials import Credential
-from cli.restore import describe
+from cli.restoring.report import describe
 from raft.core.membership import encode, simple
 from tests.buckets import FixedOwner, MemoryBucket, requests_to, store_of
 from tests.memory_filesystem import MemoryFileSystem

@@ -23,7 +23,8 @@ from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
-from cli.restore import _newest, describe
+from cli.restoring.deciding import choose
+from cli.restoring.report import describe
 from tests.restored import restored
 from tests.unit.test_backup import KEPT_MS, World, verified
 from wal.entry import EntryKind
@@ -61,7 +62,7 @@ def world(monkeypatch):
 
 
 def report_of(world, allowed=True):
-    manifest, skipped = _newest(world.archive, allowed)
+    manifest, skipped = choose(world.archive, None, allowed)
     found = restored(world.archive, manifest, losses := Losses(allowed))
     return found, describe(manifest, set(), False, losses.lines, skipped)
 

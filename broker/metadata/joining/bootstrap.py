@@ -25,7 +25,10 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class ClusterInfo(msgspec.Struct, frozen=True):
-    """Response to "cluster.info". `cluster_id`: "" if the node belongs to no cluster. `seeds`: the node ids in its seed_nodes."""
+    """Response to "cluster.info". `cluster_id`: "" if the node belongs to no cluster. `seeds`: the node ids in its seed_nodes.
+
+    `restoring`: it runs with --restore-from, and has not started yet.
+    """
 
     cluster_id: str
     node_id: int
@@ -33,6 +36,7 @@ class ClusterInfo(msgspec.Struct, frozen=True):
     leader_address: str = ""
     voters: tuple[Member, ...] = ()
     seeds: tuple[int, ...] = ()
+    restoring: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,12 +103,16 @@ def with_answered_ids(node_id: int, seeds: Sequence[Seed], answers: Mapping[int,
 
 @dataclass(frozen=True, slots=True)
 class BootstrapDecision:
-    """What a node knows about itself. `data_exists`: the directory holds replicas. Files from a start before the node joined do not count."""
+    """What a node knows about itself. `data_exists`: the directory holds replicas. Files from a start before the node joined do not count.
+
+    `restoring`: it would create the cluster from a backup.
+    """
 
     node_id: int
     seeds: Sequence[Seed]
     identity: Identity | None
     data_exists: bool
+    restoring: bool = False
 
     def decide(self, answers: Mapping[int, Answer]) -> Decision:
         """`answers` by seed id. A missing one means that the seed has not been asked yet."""
@@ -126,6 +134,9 @@ class BootstrapDecision:
         disagreeing = [info.node_id for info in infos if info.seeds and min(info.seeds) != self.node_id]
         if disagreeing:
             return Wait((f"nodes {disagreeing} have different seed_nodes than node {self.node_id}; all need the same list to create a cluster",))
+        restoring = [info.node_id for info in infos if info.restoring]
+        if restoring and not self.restoring:
+            return Wait((f"nodes {restoring} run with --restore-from, so node {self.node_id} creates no empty cluster; give it that flag too",))
         missing = self._unreachable(answers)
         if not missing:
             return CreateCluster()
@@ -155,7 +166,10 @@ class BootstrapDecision:
                 advice = "name each node, or for a single node write this address for its controller listener in advertised.listeners"
                 return f"{waits} another node answers at {creator.address}, a name that may stand for several nodes; {advice}"
             return f"{waits} all seed nodes have answered, or one of them has a cluster; the one with the lowest id creates it"
-        if creator.node_id == self.node_id or isinstance(answers.get(creator.node_id), ClusterInfo):
+        answer = answers.get(creator.node_id)
+        if isinstance(answer, ClusterInfo) and answer.restoring:
+            return f"{waits} node {creator.node_id} has restored a backup"
+        if creator.node_id == self.node_id or isinstance(answer, ClusterInfo):
             return f"{waits} node {creator.node_id} has created the cluster, which needs all seed nodes to run"
         return f"{waits} node {creator.node_id} answers; start it, or correct its address: only the lowest id in seed_nodes creates a cluster"
 

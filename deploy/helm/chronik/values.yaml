@@ -57,6 +57,7 @@ remote:
   backupInterval: ""  # such as 60s
   backupKeep: ""  # such as 7d; default: one day
   restoreFrom: ""  # the URL of a backup with which a new cluster begins; remove it afterwards
+  restoreAt: ""  # with restoreFrom: take the newest backup at or before this time, such as "2026-12-17T09:30Z"
   takeOver: false  # with restoreFrom: lock the old cluster out of that URL
   allowPartial: false  # with restoreFrom, instead of takeOver: go on without missing or damaged objects
 

@@ -132,3 +132,10 @@ def test_refusal_texts(arguments: dict[str, object], text: str) -> None:
 
 def test_any_worker_of_a_seed_may_answer() -> None:
     assert decide(node=4, answers={1: in_cluster(1 + 65_536)}) == JoinVia("X", ("node2:9093", "node1:9093"))
+
+
+def test_no_empty_cluster_is_created_while_a_seed_wants_to_restore() -> None:
+    answers: dict[int, Answer] = {2: none(2), 3: ClusterInfo("", 3, restoring=True)}
+    decision = decide(answers=answers)
+    assert isinstance(decision, Wait) and "nodes [3] run with --restore-from" in decision.reasons[0]
+    assert BootstrapDecision(1, SEEDS, None, False, restoring=True).decide(answers) == CreateCluster()

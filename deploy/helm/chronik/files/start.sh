@@ -24,4 +24,4 @@ if [ -n "${ZONE:-}" ]; then
 elif [ -n "${ZONE+set}" ]; then
     echo "no label topology.kubernetes.io/zone was found, so this node has no rack; see rack.from in the chart's values" >&2
 fi
-exec chronik-server start --config /etc/chronik/chronik.toml ${RESTORE_FROM:+--restore-from "$RESTORE_FROM"} ${TAKE_OVER:+--take-over} ${ALLOW_PARTIAL:+--allow-partial}
+exec chronik-server start --config /etc/chronik/chronik.toml ${RESTORE_FROM:+--restore-from "$RESTORE_FROM"} ${RESTORE_AT:+--restore-at "$RESTORE_AT"} ${TAKE_OVER:+--take-over} ${ALLOW_PARTIAL:+--allow-partial}

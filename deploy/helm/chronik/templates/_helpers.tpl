@@ -28,10 +28,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The first three pods are the seeds, so that a further pod restarts none. */}}
+{{/* The first three pods are the seeds, so that a further pod restarts none. During a restore all are, because only seeds download a share. */}}
 {{- define "chronik.toml" -}}
 {{- $seeds := list }}
-{{- range until (int (min .Values.replicas 3)) }}
+{{- range until (int (ternary .Values.replicas (min .Values.replicas 3) (not (empty .Values.remote.restoreFrom)))) }}
 {{- $seeds = append $seeds (printf "%d@%s-%d.%s:9093" . (include "chronik.name" $) . (include "chronik.domain" $)) }}
 {{- end -}}
 kafka_setup = true
@@ -60,6 +60,9 @@ rest_proxy_port = 8082
 {{- with .Values.remote }}
 {{- if and .backupInterval (not .url) }}
 {{- fail "remote.backupInterval needs a bucket: set remote.url" }}
+{{- end }}
+{{- if and .restoreAt (not .restoreFrom) }}
+{{- fail "remote.restoreAt needs a backup: set remote.restoreFrom" }}
 {{- end }}
 {{- if and .restoreFrom (not .takeOver) (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
 {{- fail "remote.url is the backup that is restored: set remote.takeOver, or give the new cluster another prefix" }}

@@ -100,6 +100,10 @@ spec:
             {{- with .Values.remote.restoreFrom }}
             - name: RESTORE_FROM
               value: {{ quote . }}
+            {{- with $.Values.remote.restoreAt }}
+            - name: RESTORE_AT
+              value: {{ quote . }}
+            {{- end }}
             {{- if $.Values.remote.allowPartial }}
             - name: ALLOW_PARTIAL
               value: "true"
@@ -126,7 +130,7 @@ spec:
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: {{ if .Values.remote.restoreFrom }}302400{{ else }}300{{ end }}  # a restore opens no port, and gets a week
+            failureThreshold: {{ if .Values.remote.restoreFrom }}302400{{ else }}300{{ end }}  # a restore opens only the Raft port, and gets a week
           livenessProbe:
             httpGet: {path: /health/live, port: admin}
             timeoutSeconds: 5

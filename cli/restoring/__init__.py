@@ -1,0 +1,1 @@
+"""The parts of `cli.restore` (docs/adr/0103)."""
