@@ -17,7 +17,8 @@ from chronik import _packages, _processes
 
 _packages.activate(os.environ.get(_packages.VARIABLE) or "auto")
 
-from cli.testing.ports import Reservation  # noqa: E402 - importable only now
+from cli.exits import StartError, check_port  # noqa: E402 - importable only now
+from cli.testing.ports import Reservation  # noqa: E402
 
 WAIT_S = 120
 
@@ -38,12 +39,12 @@ class User:
 
     def _free_ports(self):
         """The first of 30 ports."""
-        from cli.dev import _is_free
-
         while True:
             with closing(Reservation(1)) as reserved:
                 first = reserved.ports[0]
-            if all(map(_is_free, range(first, first + 30))):
+            with suppress(StartError):
+                for port in range(first, first + 30):
+                    check_port("127.0.0.1", port, "--kafka-port")
                 return first
 
     def command(self, name):
