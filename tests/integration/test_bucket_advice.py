@@ -105,8 +105,6 @@ def test_a_copy_of_the_bucket_is_enough_through_two_restores(tmp_path, store):
     with replacing as fourth:
         assert consume(fourth, "clicks", 800) == VALUES[:800]
         wait_needed(fourth)
-        ctl(fourth, "config set topic clicks retention.ms=1")
-        wait_until("the objects of both clusters to be deleted", lambda: not tiered_names(store, "last"))
 
 
 @pytest.mark.long

@@ -22,7 +22,8 @@ from broker.remote.store import Store
 from broker.tiering import readers
 from broker.tiering.cache import SpanCache
 from broker.tiering.elsewhere import Elsewhere
-from broker.tiering.objects import pack_index
+from broker.tiering.leader import TierLeader
+from broker.tiering.objects import object_name, pack_index
 from tests.buckets import FixedOwner, MemoryBucket, at_once
 from wal.troubles import Troubles
 
@@ -107,6 +108,19 @@ async def test_the_status_names_exactly_the_prefixes_that_are_needed(seed):
         else:
             name, data = rng.choice(sorted(prefixes.buckets[rng.choice(("copy", "second"))].objects.items()))
             own[name] = data
+
+
+async def test_copied_objects_expire_like_own_ones_and_other_prefixes_stay_whole():
+    prefixes = Prefixes()
+    folders = ("earlier/topic/0", "now/topic/0", "earlier/topic/1")
+    names = [object_name(f"topics/{folder}/00000000", first, first + 10, 1, bytes(16)) for folder in folders for first in (0, 10)]
+    for bucket in prefixes.buckets.values():
+        bucket.objects = dict.fromkeys(names, b"")
+    partition = SimpleNamespace(leader_epoch=1, tier=TierState(1, 20, swept_offset=10))
+    leader = TierLeader(partition, Store(prefixes.requests, FixedOwner()), SpanCache(prefixes.requests), "topics/now/topic/0", bytes)
+    assert await leader.sweep(10)
+    assert [name for name in names if name not in prefixes.buckets["own"].objects] == [names[0], names[2]]
+    assert list(prefixes.buckets["copy"].objects) == names
 
 
 async def test_a_broker_that_cannot_read_is_forgotten_once_nobody_asks_it():
