@@ -5,8 +5,10 @@ from __future__ import annotations
 import io
 import sys
 from pathlib import Path
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from cli.ctl import (
     acl,
@@ -42,9 +44,63 @@ from cli.output import discard_output
 from wal import system
 
 NAMES = ("kraft-ctl", "chronikctl")
+SECTIONS = {
+    "Everyday": "topic produce consume group lag schema config context",
+    "Health": "status health doctor top nodes partitions replication-status wait-sync",
+    "Access": "user acl token quota",
+    "Backup and migration": "backup remote mirror",
+    "Nodes": "rolling-restart upgrade rebalance reassign task add-voter decommission unregister remove-voter transfer-leadership step-down",
+    "Performance": "bench latency-breakdown trace-request profile memory-stats disk-stats ping-peers",
+}
+"""The order of the help. The remaining commands follow under `LAST_SECTION`."""
+LAST_SECTION = "Troubleshooting"
+ADDRESS_FLAGS = ("--bootstrap-server", "-b", "--admin", "-a", "--registry", "--context")
+COMMON_FLAGS = (*ADDRESS_FLAGS, "--token", "--user", "--sasl-mechanism", "--tls-ca", "--tls-cert", "--command-config", "--format", "--timeout")
+
+
+class Commands(TyperGroup):
+    """Lists the commands by section, and accepts the common flags before a command's name."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        left = {name: one for name, one in self.commands.items() if not one.hidden}
+        sections = {title: names.split() for title, names in SECTIONS.items()}
+        sections[LAST_SECTION] = [name for name in left if not any(name in names for names in sections.values())]
+        for title, names in sections.items():
+            width = formatter.width - 6 - max(map(len, names))
+            with formatter.section(title):
+                formatter.write_dl([(name, left[name].get_short_help_str(width)) for name in names])
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, self._with_flags_last(args))
+
+    def _with_flags_last(self, arguments: list[str]) -> list[str]:
+        """An alias can name all addresses of a cluster. So a command that takes one of these addresses ignores early flags that it lacks."""
+        found: Any = self
+        words: list[str] = []
+        early: list[tuple[str, list[str]]] = []
+        rest = list(arguments)
+        while rest and hasattr(found, "commands"):
+            name, equals, _ = rest[0].partition("=")
+            if name in COMMON_FLAGS:
+                length = 1 if equals else 2
+                early.append((name, rest[:length]))
+                del rest[:length]
+            elif rest[0] in found.commands:
+                found = found.commands[rest[0]]
+                words.append(rest.pop(0))
+            else:
+                return [*words, *rest]
+        taken = {name for parameter in found.params for name in parameter.opts}
+        if "--cluster-config" in taken:  # its --command-config is that of another cluster
+            early = [(name, [flag[0].replace("--command-config", "--cluster-config", 1), *flag[1:]]) for name, flag in early]
+        has_address = any(name in taken and name in ADDRESS_FLAGS for name, _ in early)
+        flags = [part for name, flag in early if name in taken or not has_address for part in flag]
+        return [*words, *flags, *rest]
+
 
 app = typer.Typer(
     name="kraft-ctl",
+    cls=Commands,
     help="Administers Chronik clusters; topics, groups and records also of any other Kafka-compatible cluster.",
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
@@ -66,7 +122,23 @@ app.add_typer(remote.app, name="remote")
 app.add_typer(backup.app, name="backup")
 
 
+def _version_and_exit(wanted: bool) -> None:
+    if wanted:
+        from broker.version import describe
+
+        print(describe())
+        raise typer.Exit
+
+
+@app.callback()
+def root(
+    show_version: Annotated[bool, typer.Option("--version", help="Print the version and exit.", callback=_version_and_exit, is_eager=True)] = False,
+) -> None:
+    """Global flags."""
+
+
 data.add_to(app)
+data.add_to(topic.app)
 bench.add_to(app)
 cluster.add_to(app)
 lag.add_to(app)

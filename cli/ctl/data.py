@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import nullcontext
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -28,7 +28,7 @@ CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 
 def add_to(app: typer.Typer) -> None:
-    """Add both commands to the top level."""
+    """Add both commands, to the top level or to `topic`."""
     command(app, "produce", RECORDS)(produce)
     command(app, "consume", RECORDS)(consume)
 
@@ -37,15 +37,17 @@ def produce(
     session: Session,
     topic: Topic,
     files: Annotated[list[Path] | None, typer.Argument(help="Files to read instead of standard input.", show_default=False)] = None,
-    key: Annotated[str | None, typer.Option("--key", help="Key of every record.")] = None,
+    key: Annotated[str | None, typer.Option("--key", "-k", help="Key of every record.")] = None,
     key_separator: Annotated[str | None, typer.Option("--key-separator", help="Each line begins with its key and this text.")] = None,
-    header: Annotated[list[str] | None, typer.Option("--header", help="A header of every record, as name=value; may be repeated.")] = None,
-    partition: Annotated[int | None, typer.Option("--partition", help="Write to this partition. Default: by key, as Java clients do.", min=0)] = None,
+    header: Annotated[list[str] | None, typer.Option("--header", "-H", help="A header of every record, as name=value; may be repeated.")] = None,
+    partition: Annotated[
+        int | None, typer.Option("--partition", "-p", help="Write to this partition. Default: by key, as Java clients do.", min=0)
+    ] = None,
     read_json: Annotated[bool, typer.Option("--json", help="Each line is a record as `consume --format json` prints it.")] = False,
     whole: Annotated[bool, typer.Option("--whole", help="Each file, or the whole standard input, is one record.")] = False,
     by_key: Annotated[bool, typer.Option("--by-key", help="With --json: place records by key, not in the partition that they name.")] = False,
     raw: Annotated[bool, typer.Option("--raw", help="Keep a CR at the end of a line, a byte order mark, and UTF-16.")] = False,
-    compression: Annotated[str, typer.Option("--compression", help="none, gzip, snappy, lz4 or zstd.")] = "none",
+    compression: Annotated[str, typer.Option("--compression", "-z", help="none, gzip, snappy, lz4 or zstd.")] = "none",
     value_schema: Annotated[
         str | None, typer.Option("--value-schema", help="Encode values, given as JSON: latest (of TOPIC-value), an id, or SUBJECT[:VERSION].")
     ] = None,
@@ -118,24 +120,28 @@ def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: b
 def consume(
     session: Session,
     topic: Topic,
-    partition: Annotated[list[int] | None, typer.Option("--partition", help="Only this partition; may be repeated.")] = None,
+    partition: Annotated[list[int] | None, typer.Option("--partition", "-p", help="Only this partition; may be repeated.")] = None,
     from_beginning: Annotated[bool, typer.Option("--from-beginning", help="Start with the first record. This is the default.")] = False,
-    from_offset: Annotated[int | None, typer.Option("--from-offset", help="Start at an offset of each partition.", min=0)] = None,
+    from_offset: Annotated[int | None, typer.Option("--from-offset", "-o", help="Start at an offset of each partition.", min=0)] = None,
     from_time: Annotated[str | None, typer.Option("--from-time", help="Start at a time: 2026-12-17T09:30, or 30m (ago).")] = None,
     last: Annotated[int | None, typer.Option("--last", help="Only the newest records of the topic; 0 with --follow: only new ones.", min=0)] = None,
     count: Annotated[int | None, typer.Option("--count", "-n", help="End after this number of records.", min=1)] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new records until Ctrl-C.")] = False,
     show: Annotated[str, typer.Option("--show", help="Fields before the value: partition,offset,time,key,headers, or some of them.")] = "",
+    group: Annotated[str | None, typer.Option("--group", "-g", help="Join this group: continue at its offsets, and commit what is printed.")] = None,
     decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
 ) -> None:
     """Print the committed records of a topic.
 
-    Ends behind the last one, unless --follow is given. Commits no offsets.
+    Ends behind the last one, unless --follow is given. Commits no offsets, unless --group is given.
     """
     from cli.ctl.records import FIELDS
 
     if sum((from_beginning, from_offset is not None, from_time is not None, last is not None)) > 1:
         raise usage("choose one of --from-beginning, --from-offset, --from-time and --last")
+    has_own_start = partition or from_offset is not None or from_time is not None or last is not None
+    if group is not None and (has_own_start or not group):
+        raise usage("--group needs a name, and decides on partitions and offsets; to move the group, use kraft-ctl group reset")
     fields = show.lower().replace(",", " ").split()
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:
@@ -157,14 +163,21 @@ def consume(
 
             places = [(topic, number) for number in reader.first]
             offsets = {number: offset for (_, number), offset in offsets_from_time(client, places, parse_time(from_time, local_now())).items()}
+        if group is None:
+            found = _records(reader, offsets, last, follow)
+        else:
+            from cli.ctl.group_reading import read_in_group
+
+            found = read_in_group(client, group, topic, None if follow else reader.ends, count)
         try:
-            _print(_records(reader, offsets, last, follow), session.output_format, fields, count, len(numbers), decoder)
+            with closing(found):
+                _print(found, session.output_format, fields, count if group is None else None, len(numbers), decoder)
         except KeyboardInterrupt:
             if not follow:
                 raise
 
 
-def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: bool) -> Iterator[list[Found]]:
+def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: bool) -> Generator[list[Found], None, None]:
     if last is None:
         yield from reader.read(offsets, follow)
         return

@@ -1,4 +1,4 @@
-"""`kraft-ctl topic`: list, describe, create, alter, delete."""
+"""`kraft-ctl topic`: list, describe, create, alter, delete, and the deletion of old records."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ app = typer.Typer(help="Manage topics.", rich_markup_mode=None, no_args_is_help=
 
 Name = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False, autocompletion=complete.topics)]
 Names = Annotated[list[str], typer.Argument(help="Names of the topics.", show_default=False, autocompletion=complete.topics)]
-ConfigFlag = Annotated[list[str] | None, typer.Option("--config", help="A setting, as in retention.ms=3600000; may be repeated.")]
+ConfigFlag = Annotated[list[str] | None, typer.Option("--config", "-c", help="A setting, as in retention.ms=3600000; may be repeated.")]
 
 SUMMARY = {
     "topic": "TOPIC",
@@ -83,8 +83,8 @@ def describe(session: Session, name: Name) -> Answer:
 def create(
     session: Session,
     name: Annotated[str, typer.Argument(help="Name of the new topic.", show_default=False)],
-    partitions: Annotated[int, typer.Option("--partitions", help="Number of partitions; -1 for the broker's default.", min=-1)] = -1,
-    replicas: Annotated[int, typer.Option("--replicas", help="Copies of each partition; -1 for the broker's default.", min=-1)] = -1,
+    partitions: Annotated[int, typer.Option("--partitions", "-p", help="Number of partitions; -1 for the broker's default.", min=-1)] = -1,
+    replicas: Annotated[int, typer.Option("--replicas", "-r", help="Copies of each partition; -1 for the broker's default.", min=-1)] = -1,
     config: ConfigFlag = None,
 ) -> Answer:
     """Create a topic. Returns when its partitions have leaders."""
@@ -104,7 +104,7 @@ def create(
 def alter(
     session: Session,
     name: Name,
-    partitions: Annotated[int | None, typer.Option("--partitions", help="New number of partitions, larger than now.", min=1)] = None,
+    partitions: Annotated[int | None, typer.Option("--partitions", "-p", help="New number of partitions, larger than now.", min=1)] = None,
     config: ConfigFlag = None,
     unset: Annotated[list[str] | None, typer.Option("--unset", help="A setting to put back to its default; may be repeated.")] = None,
 ) -> Answer:
@@ -143,6 +143,29 @@ def delete(
         session.confirm(f"Delete {', '.join(names)} with all records?", yes)
         topics.delete(client, names)
     return Answer({"deleted": names}, [f"deleted topic {name}" for name in names])
+
+
+@command(app, "delete-records")
+def delete_records(
+    session: Session,
+    name: Name,
+    offset: Annotated[int | None, typer.Option("--before-offset", "-o", help="Delete the records below this offset.", min=0)] = None,
+    time: Annotated[
+        str | None, typer.Option("--before-time", help="Delete up to the first record of this time: 2026-12-17T09:30, or 30m (ago).")
+    ] = None,
+    everything: Annotated[bool, typer.Option("--all", help="Delete all records.")] = False,
+    partition: Annotated[list[int] | None, typer.Option("--partition", "-p", help="Only this partition; may be repeated.")] = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> Answer:
+    """Delete the oldest records of a topic.
+
+    Offsets, settings and the positions of groups stay.
+    """
+    if sum((offset is not None, time is not None, everything)) != 1:
+        raise usage("choose one of --before-offset, --before-time and --all")
+    from cli.ctl.old_records import delete_old_records
+
+    return delete_old_records(session, name, partition, offset, time, yes)
 
 
 @command(app, "undelete", ADMIN_CHANGE)

@@ -148,6 +148,31 @@ def test_aborted_records_are_not_shown(cluster: ProcessCluster) -> None:
         producer.abort_transaction() if number % 2 else producer.commit_transaction()
     wait_until("the last marker", lambda: text("consume", "transactions") == "0\n2\n4\n")
     assert text("consume", "transactions", "--last", "2") == "2\n4\n"  # markers and aborted records use offsets, too
+    assert text("consume", "transactions", "--group", "of-transactions") == "0\n2\n4\n"
+
+
+def test_a_group_reads_each_record_once_over_several_commands() -> None:
+    text("topic", "create", "in-group", "-p", "3", "-r", "3")
+    assert text("topic", "consume", "in-group", "-g", "shell") == ""
+    text("topic", "produce", "in-group", "--key-separator", ":", data=b"".join(b"%d:%d\n" % (number, number) for number in range(20)))
+    read = [text("consume", "in-group", "-g", "shell", *more).split() for more in (("-n", "7"), ("-n", "1"), (), ())]
+    assert [len(lines) for lines in read] == [7, 1, 12, 0]
+    assert sorted(int(line) for lines in read for line in lines) == list(range(20))
+    assert ask("group", "describe", "shell")["lag"] == 0
+    assert "group reset" in text("consume", "in-group", "-g", "shell", "--last", "1", code=Exit.USAGE)
+
+
+def test_old_records_are_deleted() -> None:
+    text("topic", "create", "trimmed", "-p", "2", "-c", "retention.ms=-1")
+    rows = [{"value": str(day), "timestamp": 1_700_000_000_000 + day * 86_400_000} for day in range(6)]
+    text("produce", "trimmed", "-p", "0", "--json", data="\n".join(map(json.dumps, rows)).encode())
+    assert "--yes" in text("topic", "delete-records", "trimmed", "--all", code=Exit.USAGE)
+    assert "trimmed-1 ends at offset 0" in text("topic", "delete-records", "trimmed", "-o", "2", "-y", code=Exit.FAILED)
+    assert "no partition 2" in text("topic", "delete-records", "trimmed", "--all", "-p", "2", "-y", code=Exit.NOT_FOUND)
+    steps = ((("-o", "2", "-p", "0"), "2345"), (("-o", "1", "-p", "0"), "2345"), (("--before-time", "2023-11-18T00:00Z"), "45"), (("--all",), ""))
+    for flags, left in steps:
+        text("topic", "delete-records", "trimmed", "-y", *flags)
+        assert text("consume", "trimmed").split() == list(left)
 
 
 def test_large_input_keeps_its_order_and_is_written_once(cluster: ProcessCluster) -> None:

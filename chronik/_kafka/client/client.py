@@ -58,6 +58,10 @@ class Client:
         """Addresses by node id, from the last metadata."""
         self.cluster_id: str | None = None
 
+    def another(self) -> Client:
+        """A client of the same cluster with the same login, for another thread."""
+        return Client(self._servers, self.seconds, self._hosts, self._access, self._ports)
+
     @property
     def timeout_ms(self) -> int:
         """The timeout that a request gives the broker: shorter than ours, so that its answer arrives."""

@@ -74,6 +74,12 @@ class GroupConsumer:
         self._collect()
         return sorted(self._assignment.partitions)
 
+    def positions(self) -> dict[Place, int] | None:
+        """The offsets after the returned records. None until the consumer has joined its group and found all of them."""
+        if not self._is_ready():
+            return None
+        return {place: one.position for place, one in self._assignment.partitions.items() if one.position is not None}
+
     def subscribe(self, topics: Iterable[str] = (), pattern: re.Pattern[str] | None = None) -> bool:
         """Replace the subscription. Returns whether it has changed. The group learns of it in the next poll."""
         has_other_kind = (pattern is None) != (self._pattern is None) if self.is_subscribed else bool(self._assignment.partitions)

@@ -12,6 +12,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+import chronik
 from benchmarks.ports import free_ports
 from chronik._kafka.client.connection import UnsupportedApiError
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
@@ -53,8 +54,34 @@ def test_every_command_has_help(path: tuple[str, ...]) -> None:
 
 def test_the_list_of_commands_fits_on_a_terminal() -> None:
     result = CliRunner().invoke(app, ["--help"], env={"COLUMNS": "80"})
-    _, _, commands_listed = result.stdout.partition("Commands:")
+    _, _, commands_listed = result.stdout.partition("Everyday:")
     assert commands_listed and [line for line in commands_listed.splitlines() if line.endswith("...")] == []
+
+
+def test_the_help_lists_each_command_once_and_the_everyday_ones_first() -> None:
+    _, _, listed = CliRunner().invoke(app, ["--help"]).stdout.partition("Everyday:")
+    names = [line.split()[0] for line in listed.splitlines() if line.startswith("  ")]
+    assert names[:3] == ["topic", "produce", "consume"]
+    assert sorted(names) == sorted(path[0] for path in commands(app) if len(path) == 1)
+
+
+def test_the_version_is_printed() -> None:
+    assert chronik.__version__ in CliRunner().invoke(app, ["--version"]).stdout
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("-b k:1 topic list --internal", "topic list -b k:1 --internal"),
+        ("topic --format=json --user topic list", "topic list --format=json --user topic"),
+        ("-b k:1 -a k:2 health", "health -a k:2"),
+        ("-b k:1 health", "health -b k:1"),
+        ("--command-config f mirror create m", "mirror create --cluster-config f m"),
+        ("produce t -b k:1 -- --user", "produce t -b k:1 -- --user"),
+    ],
+)
+def test_common_flags_may_precede_the_command(typed: str, meant: str) -> None:
+    assert typer.main.get_command(app)._with_flags_last(typed.split()) == meant.split()
 
 
 def test_help_for_a_reader_that_has_exited_ends_without_a_traceback() -> None:
