@@ -23,7 +23,7 @@ from cli.restoring.machine import EXPECTED, Machine, failure_of
 from cli.restoring.messages import Failure, Wanted
 from cli.restoring.report import Notices, amount, other_origin, say
 from cli.restoring.seeds import Seeds
-from cli.start import check_not_kafkas, check_ports, has_workers, prepare_directory
+from cli.start import check_not_kafkas, check_ports, check_system, has_workers, prepare_directory
 
 ASK_SEEDS_S = 1.0
 TELL_S = 3.0
@@ -101,6 +101,7 @@ def _as_error(failure: Failure) -> StartError:
 
 def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
     """The checks of a start come first, because a restore takes long. They also find workers of the old cluster that still run."""
+    check_system(config)
     check_not_kafkas(config.data_dir)
     file_modes.restrict_new_files()
     prepare_directory(config)

@@ -51,10 +51,10 @@ def source_of(archive, manifest, seats, allows_partial=False):
     return Source(archive, access_to(archive.bucket), manifest, image, first_term(manifest, manifest), allows_partial)
 
 
-def fill(source, store, noted):
+def fill(source, store, noted, start_thread=None):
     """All of a restore on node 0. `noted`: the groups with losses, which an earlier attempt has left."""
     store.access.ranges = True
-    filling = Filling(source, store, CONFIG, set(noted), noted.add)
+    filling = Filling(source, store, CONFIG, set(noted), noted.add, start_thread)
     outcomes = filling.records()
     outcomes += filling.groups({one.group: End(one.next_offset, one.is_short) for one in outcomes})
     write_metadata(store, encode_records(list(image_records(source.image))), [ZERO], [])

@@ -16,10 +16,11 @@ import msgspec
 
 from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Start, history_checksum
 from broker.backup.downloads import Downloads
+from broker.backup.flushing import Flusher, StartThread
 from broker.backup.losses import Indexes, Losses, moment, whole_spans
 from broker.backup.node_settings import live_settings
 from broker.backup.placing import size_of
-from broker.backup.replaying import apply_entries, begin, empty_at, flush, next_entry, pieces_for, replay
+from broker.backup.replaying import apply_entries, begin, empty_at, next_entry, pieces_for, replay
 from broker.backup.restoring import saved_image
 from broker.config import NodeConfig
 from broker.coordinator.groups.state import GroupsState
@@ -120,13 +121,21 @@ class Filling:
     """Use: `records`, then `groups` with the ends of all partitions of the cluster. Both return after an fsync, and raise BackupError.
 
     `note_loss` must remember a group durably before it returns. `had_losses`: the groups that it has got in earlier attempts.
+    `start_thread`: see `Flusher`.
     """
 
     def __init__(
-        self, source: Source, store: WalStore, config: NodeConfig, had_losses: Collection[bytes], note_loss: Callable[[bytes], None]
+        self,
+        source: Source,
+        store: WalStore,
+        config: NodeConfig,
+        had_losses: Collection[bytes],
+        note_loss: Callable[[bytes], None],
+        start_thread: StartThread | None = None,
     ) -> None:
         self._source = source
         self._store = store
+        self._flusher = Flusher(store, start_thread)
         self._config = config
         self._had_losses = had_losses
         self._note_loss = note_loss
@@ -155,13 +164,13 @@ class Filling:
                 continue
             cut = without_commits if one.is_older else self._source.manifest
             with _named(one.name):
-                partition, end_offset = replay(one.chain, self._downloads, self._store, one.log, settings[one.topic.name], cut, one.losses)
+                partition, end_offset = replay(one.chain, self._downloads, self._flusher, one.log, settings[one.topic.name], cut, one.losses)
             one.is_cut_short = end_offset < one.chain.end_offset
             if partition.tier.spans:
                 tiered.append((one, partition))
         if tiered:
             asyncio.run(self._check_tiered(tiered))
-        flush(self._store)
+        self._flusher.flush()
         return [one.outcome() for one in replicas]
 
     def groups(self, ends: Mapping[bytes, End]) -> list[Outcome]:
@@ -178,7 +187,7 @@ class Filling:
             if start is not None:
                 committed = () if one.is_older else self._source.manifest.committed
                 begin(one.log, _groups_state(start.state, committed, all_ends if one.is_older else short_ends, one.losses))
-        flush(self._store)
+        self._flusher.flush()
         return [one.outcome() for one in replicas]
 
     def _open(self, topic: TopicImage, partition: PartitionImage, again: bool) -> _Replica:
@@ -193,7 +202,7 @@ class Filling:
             log.capture_state = None
             log.install_snapshot(0, 0, 0, voters)
             log.quarantine("")
-            flush(self._store)
+            self._flusher.flush()
         # The replica that has voted for itself campaigns first.
         log.save_hard_state(self._source.term, partition.first_voters[0])
         losses = Losses(self._source.allows_partial, before_loss=partial(self._note_loss, group))
@@ -233,7 +242,7 @@ class Filling:
                 spans = await whole_spans(indexes, tier.spans, partition.log_start_offset, replica.name, replica.losses, replica.urls)
             if spans != tier.spans:
                 command = encode_command(msgspec.structs.replace(tier, version=tier.version + 1, spans=spans))
-                apply_entries(self._store, partition, [next_entry(replica.log, command, 0)])
+                apply_entries(self._flusher, partition, [next_entry(replica.log, command, 0)])
 
         await asyncio.gather(*(check(*one) for one in tiered))
 

@@ -15,13 +15,14 @@ from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Chain, Damaged, Manifest, Piece, Start, read_entries
 from broker.backup.downloads import Downloads
+from broker.backup.flushing import Flusher
 from broker.backup.losses import Losses, hole
 from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command
 from chronik._kafka.records.control import Marker, marker_batch
 from raft.api import Clock, Group
-from wal.api import AppliedState, GroupLog, StartState, WalStore
+from wal.api import AppliedState, GroupLog, StartState
 from wal.entry import Entry, EntryKind
 
 READ_BYTES = 4 << 20
@@ -39,13 +40,12 @@ def begin(log: GroupLog, start: StartState) -> AppliedState:
     return state
 
 
-def apply_entries(store: WalStore, partition: Partition, entries: list[Entry]) -> None:
+def apply_entries(flusher: Flusher, partition: Partition, entries: list[Entry]) -> None:
     log = partition.group.log
     log.append(entries)
     log.advance_commit(log.last_index)
     partition.apply(entries)
-    if store.memory_bytes > store.memory_limit_bytes // 4:  # many small partitions share an fsync
-        flush(store)
+    flusher.note_appended(len(entries), sum(one.size for one in entries))
 
 
 def _read_start(piece: Piece, downloads: Downloads, name: str, losses: Losses) -> Start:
@@ -90,7 +90,7 @@ def _open(log: GroupLog, start: Start | None, settings: TopicConfig, time_ms: in
 
 
 def replay(
-    chain: Chain, downloads: Downloads, store: WalStore, log: GroupLog, settings: TopicConfig, manifest: Manifest, losses: Losses
+    chain: Chain, downloads: Downloads, flusher: Flusher, log: GroupLog, settings: TopicConfig, manifest: Manifest, losses: Losses
 ) -> tuple[Partition, int]:
     """Apply the chain as a follower would. Then end the open transactions.
 
@@ -102,7 +102,7 @@ def replay(
     if log.last_index and losses.causes:
         raise BackupError("its start was lost since the last attempt; start again, and it is restored without it")
     partition = _open(log, start, settings, time_ms)
-    apply = partial(apply_entries, store, partition)
+    apply = partial(apply_entries, flusher, partition)
     try:
         for entries in read_entries(rest, downloads.take):
             apply(
@@ -150,16 +150,3 @@ def _opened(state: CopyState) -> CopyState:
 def next_entry(log: GroupLog, payload: bytes, records: int) -> Entry:
     kind = EntryKind.DATA if records else EntryKind.COMMAND
     return Entry(log.hard_state.term, log.last_index + 1, kind, (payload,), len(payload), crc32c(payload), log.next_offset, records)
-
-
-def flush(store: WalStore) -> None:
-    """Flush everything that is staged, with the background work that makes room for it."""
-    while True:
-        job = store.next_flush() or store.next_background()
-        if store.disk_full:
-            raise BackupError("the disk is full; make room and start again, and the restore continues")
-        if job is not None:
-            job.run()
-            job.complete()
-        elif not store.has_staged():
-            return

@@ -10,8 +10,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from broker.backup.archive import Manifest
+from broker.backup.flushing import Flusher
 from broker.backup.placing import Seat, place
-from broker.backup.replaying import flush, next_entry
+from broker.backup.replaying import next_entry
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.prefixes import read_only_prefixes
@@ -69,7 +70,7 @@ def write_metadata(store: WalStore, metadata: bytes, voters: Collection[int], le
     if not meta.last_index:
         meta.save_hard_state(1, min(voters))
         meta.append([next_entry(meta, metadata, len(decode_records(metadata)))])
-    flush(store)
+    Flusher(store).flush()
 
 
 def take_over(bucket: Bucket, origin: str, cluster_id: str, token: str, address: str) -> PrefixClaimed:

@@ -18,6 +18,7 @@ from broker.backup.filling import End, Filling, Source
 from broker.backup.restoring import write_metadata
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
+from broker.remote.threads import start_thread
 from chronik._kafka.records.reader import newest_timestamp
 from cli.restoring.folder import PLAN, Folder, cluster_of
 from cli.restoring.messages import Filled, Founding, Plan
@@ -109,7 +110,7 @@ class Share:
             self._store = None
 
     def _new_filling(self, source: Source) -> Filling:
-        return Filling(source, self._open(), self.config, self.folder.losses(), self.folder.note_loss)
+        return Filling(source, self._open(), self.config, self.folder.losses(), self.folder.note_loss, start_thread)
 
     def _open(self) -> WalStore:
         if self._store is None:

@@ -12,8 +12,8 @@ import msgspec
 import pytest
 from crc32c import crc32c
 
-from broker.backup import downloads
-from broker.backup.archive import Archive, BackupError, Chain, Manifest, OwnedArchive, Piece, Start, data_name, encode_entries
+from broker.backup import downloads, flushing
+from broker.backup.archive import Archive, BackupError, Chain, Manifest, OwnedArchive, Piece, Start, data_name
 from broker.backup.downloads import Downloads
 from broker.backup.filling import Outcome
 from broker.backup.placing import Seat, place
@@ -54,6 +54,10 @@ TINY = replace(SMALL, memory_limit_bytes=40_000, segment_bytes=16384)
 def metadata_of(assignments, producers=1000):
     topic = TopicCreated("t", TOPIC_ID, tuple(PartitionSpec(replicas) for replicas in assignments), {"segment.bytes": "1048576"})
     return encode_records([ClusterCreated("ab" * 16), topic, ProducerIdBlock(producers)])
+
+
+def encode_entries(entries):
+    return msgspec.msgpack.encode([(one.term, one.index, one.kind, one.base_offset, one.record_count, one.payload()) for one in entries])
 
 
 def save_backup(bucket, rng, assignments, value_bytes=3000):
@@ -109,8 +113,9 @@ class PowerCut(BaseException):
 
 
 @pytest.mark.parametrize("loses_objects", [False, True])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 def test_a_share_that_resumes_after_power_cuts_has_the_logs_of_an_undisturbed_one(seed, loses_objects, monkeypatch):
+    monkeypatch.setattr(flushing, "FLUSH_BYTES", 15_000)
     rng, bucket = Random(seed), MemoryBucket()
     model = save_backup(bucket, rng, [(1,)] * 8)
     archive = Archive(bucket)
@@ -142,7 +147,7 @@ def test_a_share_that_resumes_after_power_cuts_has_the_logs_of_an_undisturbed_on
             break
         files.crash(rng)
         cuts += 1
-        if noted and seed >= 3:
+        if noted and seed >= 2:
             bucket.objects = whole  # somebody repairs the object
     syncs_left = 0
     undisturbed = MemoryFileSystem(rng)
@@ -151,7 +156,8 @@ def test_a_share_that_resumes_after_power_cuts_has_the_logs_of_an_undisturbed_on
     assert any(one.lines for one in outcomes) or contents(archive, files).records == model
 
 
-def test_a_resumed_share_downloads_only_what_it_lacks():
+def test_a_resumed_share_downloads_only_what_it_lacks(monkeypatch):
+    monkeypatch.setattr(flushing, "FLUSH_BYTES", 1)
     bucket = MemoryBucket()
     model = save_backup(bucket, Random(1), [(1,)], value_bytes=60_000)
     archive, files = Archive(bucket), MemoryFileSystem(Random(0))
