@@ -278,7 +278,8 @@ def _explain(error: OSError, host: str, port: int) -> str:
         return f"Port {port} already in use{owner}. Stop that process, or choose another port with --kafka-port or kafka_port in chronik.toml."
     if error.errno == errno.EACCES:
         return f"No permission to listen on {where}. Ports below 1024 need CAP_NET_BIND_SERVICE; choose a higher one with --kafka-port."
-    if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
+    all_skipped = error.errno is None  # newer versions of asyncio skip each address that is not available, and then fail without a code
+    if error.errno == errno.EADDRNOTAVAIL or all_skipped or isinstance(error, socket.gaierror):
         return f"{host!r} is not an address of this machine. Listen on 0.0.0.0 and set advertised_host to the name that clients use."
     return f"Can not listen on {where}: {error.strerror or error}"
 

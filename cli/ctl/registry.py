@@ -19,6 +19,7 @@ from cli.ctl.exits import CommandError, Exit
 from gateway.registry.errors import RegistryError
 from gateway.registry.formats.parsing import Parser
 from gateway.registry.schema import LATEST, Schema, without_nulls
+from wal.system import tls_context
 
 
 class Registry:
@@ -59,7 +60,7 @@ class Registry:
 
     def _connection(self, address: Address) -> HTTPConnection:
         if address.scheme == "https" or (self._tls and not address.scheme):
-            return HTTPSConnection(address.host, address.port, timeout=self._timeout_s, context=self._tls)
+            return HTTPSConnection(address.host, address.port, timeout=self._timeout_s, context=self._tls or tls_context())
         return HTTPConnection(address.host, address.port, timeout=self._timeout_s)
 
     def by_id(self, schema_id: int) -> Schema:

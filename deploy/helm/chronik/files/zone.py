@@ -11,6 +11,7 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 def zone(machine: str) -> str:
     context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on; the authorities of older clusters fail it
     api = HTTPSConnection(os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"]), timeout=30, context=context)
     api.request("GET", f"/api/v1/nodes/{machine}", headers={"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}"})
     response = api.getresponse()
