@@ -18,12 +18,13 @@ def _openssl(*arguments: str | Path) -> None:
     subprocess.run(["openssl", *map(str, arguments)], check=True, capture_output=True)
 
 
-def make_authority(folder: Path, name: str = "ca") -> Path:
-    """Write `name`.pem and `name`.key; returns the first one."""
+def make_authority(folder: Path, name: str = "ca", plain: bool = False) -> Path:
+    """Write `name`.pem and `name`.key; returns the first one. A `plain` one lacks the key usage that Python demands by default from 3.13 on."""
     if shutil.which("openssl") is None:
         pytest.skip("openssl is not installed")
     folder.mkdir(parents=True, exist_ok=True)
-    _openssl("req", "-x509", *_KEY, "-days", "2", "-subj", f"/CN={name}", "-keyout", folder / f"{name}.key", "-out", folder / f"{name}.pem")
+    usage = () if plain else ("-addext", "keyUsage=critical,keyCertSign,cRLSign")
+    _openssl("req", "-x509", *_KEY, *usage, "-days", "2", "-subj", f"/CN={name}", "-keyout", folder / f"{name}.key", "-out", folder / f"{name}.pem")
     return folder / f"{name}.pem"
 
 
@@ -45,7 +46,7 @@ def expire(authority: Path, certificate: Path) -> None:
 def make_certificate(authority: Path, name: str, hosts: str = "IP:127.0.0.1,DNS:localhost") -> tuple[Path, Path]:
     """A certificate for `hosts`, and its private key."""
     request, certificate, key, extensions = (authority.with_name(f"{name}.{ending}") for ending in ("csr", "pem", "key", "ext"))
-    extensions.write_text(f"subjectAltName={hosts}\n")
+    extensions.write_text(f"subjectAltName={hosts}\nauthorityKeyIdentifier=keyid\n")
     _openssl("req", *_KEY, "-subj", f"/CN={name}", "-keyout", key, "-out", request)
     signer = ("-CA", authority, "-CAkey", authority.with_suffix(".key"), "-CAcreateserial")
     _openssl("x509", "-req", "-in", request, *signer, "-days", "2", "-extfile", extensions, "-out", certificate)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -84,6 +85,8 @@ def test_kafka_python(cluster: Cluster, codec: str) -> None:
     from kafka import KafkaConsumer, KafkaProducer
     from kafka import TopicPartition as Partition
 
+    if codec == "lz4" and sys.version_info >= (3, 15):
+        pytest.importorskip("lz4", reason="kafka-python needs the package lz4, which has no wheel for this Python")
     topic = make_topic(cluster, f"python-{codec}")
     servers = cluster.bootstrap_servers.split(",")
     producer = KafkaProducer(

@@ -42,7 +42,7 @@ def test_a_plain_authority_is_accepted_and_certificates_are_still_verified(monke
         return context
 
     monkeypatch.setattr(ssl, "create_default_context", as_in_3_13)
-    authority = make_authority(tmp_path)
+    authority = make_authority(tmp_path, plain=True)
     files = make_certificate(authority, "node")
 
     def connect(trusted, name):

@@ -24,8 +24,8 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 203
-"""Python itself and typer need about 150. The protocol, the client and the broker would add hundreds."""
+MODULES_MAX = 59
+"""Besides those that Python and typer need anyway. The protocol, the client and the broker would add hundreds."""
 
 
 @pytest.fixture(autouse=True)
@@ -99,10 +99,12 @@ def test_help_imports_little() -> None:
     if "rich" in subprocess.run([sys.executable, "-c", "import sys, typer; print(*sys.modules)"], capture_output=True, text=True).stdout.split():
         pytest.skip("this version of typer imports rich by itself")
     code = (
-        "import functools, sys, typer.main; typer.main.get_command = functools.cache(typer.main.get_command)\n"
+        "import functools, sys, typer.main, urllib.parse; before = len(sys.modules)\n"
+        "typer.main.get_command = functools.cache(typer.main.get_command)\n"
         "from cli.ctl.app import main; lines = sys.argv[1:]\n"
         "for line in lines: sys.argv = ['kraft-ctl', *line.split(), '--help']; main()\n"
-        "print(len(sys.modules), *(name for name in sys.modules if name.split('.')[0] in ('broker', 'raft', 'wal', 'rich', 'asyncio', 'pydantic')))"
+        "heavy = [name for name in sys.modules if name.split('.')[0] in ('broker', 'raft', 'wal', 'rich', 'asyncio', 'pydantic')]\n"
+        "print(len(sys.modules) - before, *heavy)"
     )
     paths = [" ".join(path) for path in commands(app)]
     done = subprocess.run([sys.executable, "-c", code, *paths], capture_output=True, text=True, check=True)
