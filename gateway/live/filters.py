@@ -11,8 +11,7 @@ from collections.abc import Callable
 from decimal import Decimal, InvalidOperation
 from typing import Any, Literal, NamedTuple
 
-import re2
-
+from chronik._base.patterns import PatternError, compile_pattern, literal
 from chronik._kafka.client import exact_json
 from chronik._kafka.records.reader import Record
 from gateway.live.filter_syntax import Condition, FilterError, Member, Term, Word, terms_of
@@ -167,7 +166,7 @@ def _test(condition: Condition) -> _Test:
         opposite = _test(condition._replace(operator=sign[1:]))
         return lambda text: not opposite(text)
     if condition.has_wildcards:
-        return _search("(?s)^" + ".*".join(map(re2.escape, wanted.split("*"))) + "$")
+        return _search("(?s)^" + ".*".join(map(literal, wanted.split("*"))) + "$")
     if sign == "=":
         return lambda text: text == wanted
     if sign == "~":
@@ -181,12 +180,10 @@ def _test(condition: Condition) -> _Test:
 
 def _search(expression: str) -> _Test:
     """RE2 needs linear time for every expression, so that no client can occupy the feed with one."""
-    options = re2.Options()
-    options.log_errors, options.max_mem = False, EXPRESSION_BYTES_MAX
     try:
-        search = re2.compile(expression, options).search
-    except re2.error as error:
-        raise FilterError(f"'{expression}' is not a regular expression: {error.args[0].decode()}") from None
+        search = compile_pattern(expression, EXPRESSION_BYTES_MAX).search
+    except PatternError as error:
+        raise FilterError(f"'{expression}' is not a regular expression: {error}") from None
     return lambda text: search(text) is not None
 
 

@@ -5,24 +5,29 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from fractions import Fraction
+from functools import lru_cache
 from typing import Any
 
-import re2
-
+from chronik._base.patterns import Pattern, PatternError, compile_pattern
 from gateway.registry.formats.api import sorted_json
 
 Keywords = dict[str, Any]
 _TYPES = {type(None): "null", bool: "boolean", int: "integer", float: "number", str: "string", list: "array", dict: "object"}
 _COUNTS = {"Length": "string", "Items": "array", "Contains": "array", "Properties": "object"}
-_QUIET = re2.Options()
-_QUIET.log_errors = False
+_PROGRAM_BYTES_MAX = 8 << 20
 
 
 def search(pattern: str, text: str) -> bool | None:
     """Match in linear time. None for a pattern that needs backtracking."""
+    compiled = _compiled(pattern)
+    return None if compiled is None else compiled.search(text) is not None
+
+
+@lru_cache(maxsize=128)
+def _compiled(pattern: str) -> Pattern | None:
     try:
-        return re2.search(pattern, text, _QUIET) is not None
-    except re2.error:
+        return compile_pattern(pattern, _PROGRAM_BYTES_MAX)
+    except PatternError:
         return None
 
 

@@ -112,7 +112,7 @@ def test_records_without_key_or_json_match_no_condition_on_them() -> None:
         ("key=a or key=b", "there is no 'or'"),
         ("NOT failed", "there is no 'NOT'"),
         ('"customer": {"id": 5', "JSON after .customer. is incomplete"),
-        ("key~(", "'\\(' is not a regular expression: missing \\)"),
+        ("key~(", "'\\(' is not a regular expression: (missing \\)|unclosed group)"),
         ("$.a>x", "'x' is not a number"),
         ("$..a=1", "is not a path"),
         ("'key=a", "No closing quotation"),
