@@ -27,6 +27,10 @@ setup: $(STAMP)
 compiled: $(STAMP)
 	$(BIN)/python -m tests.packaging.build
 
+# Build the source distribution, the pure wheel and a compiled wheel into dist/. PYTHONS='python3.11 python3.15' compiles one for each.
+wheels: $(STAMP)
+	$(BIN)/python -m tools.wheels $(PYTHONS)
+
 # Start three nodes on this machine. It installs only the broker, and one client for first steps.
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik-server dev --nodes 3
@@ -41,6 +45,14 @@ test: $(STAMP)
 test-slow: $(STAMP)
 	-$(BIN)/python -m tests.packaging.build
 	CHRONIK_COMPILED=auto $(RUN) -m 'slow and not long'
+
+# The quick tests on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
+test-newest: $(STAMP)
+	TEST_EXAMPLES=few $(BIN)/python -m tests.packaging.newest -m 'not slow and not long'
+
+# An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
+test-newcomer: $(STAMP)
+	$(BIN)/python -m pytest tests/packaging/test_newcomer.py
 
 # Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
 test-long: $(STAMP)

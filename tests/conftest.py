@@ -39,6 +39,7 @@ SLOW = (
     "integration/test_live.py",
     "integration/test_forced_recovery.py",
     "packaging/test_from_sources.py",
+    "packaging/test_distribution.py",
     "packaging/test_three_machines.py",
     "testing/test_examples.py",
     "integration/test_first_moments.py",

@@ -16,6 +16,14 @@ from chronik._packages import CHECKOUT
 
 CONSTRAINTS = CHECKOUT / "constraints.txt"
 PROJECT = [f"--editable={CHECKOUT}[dev]"]
+MARKERS = {
+    "cryptography": ";sys_platform!='darwin'",
+    "fastavro": ";sys_platform!='darwin'",
+    "google-re2": ";sys_platform!='darwin'",
+    "contourpy": ";python_version<'3.15'",
+    "numpy": ";python_version<'3.15'",
+}
+"""Limits of some pins: elsewhere, the version that Python 3.11 gets on Linux has no wheel."""
 TESTS = ["tests/unit", "tests/integration/test_clients.py", "tests/integration/test_admin.py"]
 
 
@@ -31,7 +39,11 @@ def resolve() -> list[str]:
         command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", f"--report={report.name}", *PROJECT]
         subprocess.run(command, check=True)
         found = [entry["metadata"] for entry in json.load(report)["install"]]
-    return sorted((f"{entry['name']}=={entry['version']}" for entry in found if entry["name"] != "chronik"), key=_name)
+    return sorted((_constraint(entry["name"], entry["version"]) for entry in found if entry["name"] != "chronik"), key=_name)
+
+
+def _constraint(name: str, version: str) -> str:
+    return f"{name}=={version}{MARKERS.get(name, '')}"
 
 
 def _name(constraint: str) -> str:

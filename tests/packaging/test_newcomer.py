@@ -1,0 +1,83 @@
+"""`make test-newcomer`: an ordinary user follows the tutorial outside the checkout, with the newest dependencies and several versions of Python.
+
+The git URL has the last commit of this checkout. Only the ports differ from the page, because the usual ones may be taken.
+"""
+
+import json
+import os
+import pwd
+import re
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from benchmarks.install import GIT, newcomer
+from benchmarks.ports import free_base
+from chronik._packages import CHECKOUT
+from tests.needs import lacking
+from tests.packaging import conda
+from tools import wheels
+
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
+PAGE = (CHECKOUT / "docs/getting-started/tutorial.md").read_text()
+(LIBRARIES,) = re.findall(r"^pip install ~/chronik (.*)$", PAGE, re.MULTILINE)
+FILES = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE, re.DOTALL)
+STEPS = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", PAGE, re.MULTILINE)
+
+
+@pytest.fixture(scope="module", params=["3.11", "3.14", "3.15"])
+def python(request):
+    """In a folder that every user may read."""
+    with tempfile.TemporaryDirectory() as folder:
+        os.chmod(folder, 0o755)
+        try:
+            yield str(conda.python(request.param, Path(folder)))
+        except conda.UnavailableError as error:
+            lacking(str(error))
+
+
+@pytest.fixture(scope="module")
+def pure_wheel(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("dist")
+    source = wheels.build(CHECKOUT, "sdist", sys.executable, folder)
+    return str(wheels.build(source, "wheel", sys.executable, folder))
+
+
+def without_duration(output):
+    return re.sub(r" in [\d.]+s.*", "", output).split()
+
+
+def follow_the_tutorial(user):
+    base = free_base([10 * node + offset for node in range(3) for offset in (0, 1, 5, 6, 7)])
+    for name, text in FILES:
+        (user.project / name).write_text(text)
+    with user.start("chronik-server", "dev", "--format", "json", "--kafka-port", str(base), "--admin-port", str(base + 5)) as cluster:
+        try:
+            user.variables["CHRONIKCTL_BOOTSTRAP_SERVERS"] = json.loads(cluster.stdout.readline())["bootstrap_servers"]
+            user.variables["CHRONIKCTL_ADMIN"] = f"127.0.0.1:{base + 5}"
+            for command, expected in STEPS:
+                output = user.run("sh", "-c", command.replace("127.0.0.1:9092", f"127.0.0.1:{base}"))
+                assert without_duration(output) == without_duration(expected), command
+        finally:
+            cluster.send_signal(signal.SIGINT)
+    logs = [file.read_text() for file in user.project.glob("chronik-dev/node-*/node.log")]
+    assert len(logs) == 3
+    for log in logs:
+        assert "Traceback" not in log and "DeprecationWarning" not in log, log
+        assert "To compile them" not in log
+
+
+@pytest.mark.parametrize(("source", "installer"), [("wheel", "uv"), ("git", "pip")])
+def test_the_tutorial_works(python, source, installer, request, capsys):
+    assert len(FILES) == 2 and STEPS[-1][0] == "pytest -q"
+    account = pwd.getpwnam("nobody") if os.geteuid() == 0 else None
+    with newcomer(account) as user:
+        assert user.run("id", "-u").strip() != "0"
+        requirement = user.receive(GIT if source == "git" else request.getfixturevalue("pure_wheel"))
+        cost = user.install(python, installer, requirement, *LIBRARIES.split())
+        with capsys.disabled():
+            print(f"\n{user.run('python', '--version').strip()}, {installer}, {source}: {cost}, {user.size()}")
+        follow_the_tutorial(user)
