@@ -17,6 +17,10 @@ def period_ms(keep_ms: int, limits: BackupLimits) -> int:
     return min(keep_ms, limits.kept_ms)
 
 
+def collection_pause_ms(keep_ms: int, limits: BackupLimits) -> int:
+    return period_ms(keep_ms, limits) // 6
+
+
 def kept_numbers(backups: Sequence[Backup], keep_ms: int, history_ms: int, limits: BackupLimits) -> set[int]:
     """`backups`: oldest first. `history_ms`: when the history of the newest one began."""
     newest = backups[-1]

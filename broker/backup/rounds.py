@@ -61,7 +61,7 @@ class RoundContext:
 class Rounds:
     """One per leadership. `complete_ms`: the newest backup has everything up to this wall time, or 0. `obstacle`: why a cut is repeated.
 
-    `stale`: the names of the partitions that the newest backup has in an older state. `settled_count`: the settled backups that it has made.
+    `stale`: the names of the partitions that the newest backup has in an older state.
     """
 
     def __init__(self, context: RoundContext) -> None:
@@ -78,7 +78,6 @@ class Rounds:
         self._noted_ms = 0
         self._metadata = -1, b""
         self._period_ms = period_ms(context.keep_ms, self._limits)
-        self.settled_count = 0
         self.unusable: set[str] = set()  # objects of `last` that are missing or damaged
         self._verifier = Verifier(context.store)
 
@@ -160,7 +159,6 @@ class Rounds:
             manifest = plan.manifest(origin_of(self._context.image()), time_ms)
             history_ms = last.history_ms if last is not None and last.history_ms else time_ms
             await self._publish(msgspec.structs.replace(manifest, keep_ms=self._context.keep_ms, history_ms=history_ms, requested=requested))
-            self.settled_count += settles
             self.unusable -= plan.repaired
         self.stale = list(cut.missing.values())
         if not plan.stale:

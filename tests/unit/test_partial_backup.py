@@ -25,8 +25,8 @@ from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
 from cli.restoring.deciding import choose
 from cli.restoring.report import describe
+from tests.backups import KEPT_MS, World, verified
 from tests.restored import restored
-from tests.unit.test_backup import KEPT_MS, World, verified
 from wal.entry import EntryKind
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Set
 from broker.backup.archive import BackupError, Manifest
 from broker.backup.checking import Checker
 from broker.backup.collecting import Collector
+from broker.backup.keeping import collection_pause_ms
 from broker.backup.rounds import Rounds
 from broker.io.tasks import OneAtATime
 from broker.node.parts.base import NodeBase
@@ -31,7 +32,7 @@ class BackupCare:
         self._collector = Collector(store, self._download, in_use)
         self._jobs = OneAtATime(base.tasks.spawn)
         self._stopped = False
-        self._collected_count = -1  # the count of settled backups at the last collection
+        self._collected = 0  # the number of the newest backup at the last collection
         self._checked_history = ""
         self._collect_ms = 0
         self._check_ms = 0
@@ -46,9 +47,9 @@ class BackupCare:
     def run(self, now_ms: int) -> None:
         """Called about twice a second, while this node leads with a lease."""
         last = self.rounds.own_last()
-        if last is None:
-            return  # the backups of an earlier history stay as they are
-        if self.rounds.settled_count != self._collected_count and now_ms >= self._collect_ms:
+        if last is None or last.keep_ms != self._base.config.remote.backup_keep_ms:
+            return  # all backups stay until one was made with this cluster's history and setting
+        if last.number != self._collected and now_ms >= self._collect_ms:
             self._jobs.maybe_start(lambda: self._collect(last), key="collect")
         if last.history != self._checked_history:  # the prefix may have been emptied
             self._checked_history = last.history
@@ -64,7 +65,6 @@ class BackupCare:
         self._base.troubles.clear(NOT_COLLECTED)
 
     async def _collect(self, last: Manifest) -> None:
-        count = self.rounds.settled_count
         try:
             await self._collector.collect(last)
         except (BackupError, BucketError) as error:
@@ -72,7 +72,8 @@ class BackupCare:
             if not self._stopped:
                 self._base.troubles.report(NOT_COLLECTED, f"older backups are not deleted: {error}")
         else:
-            self._collected_count = count
+            self._collected = last.number
+            self._collect_ms = self._base.clock.now_ms() + collection_pause_ms(last.keep_ms, self._limits)
             self._base.troubles.clear(NOT_COLLECTED)
 
     async def _check(self) -> None:
