@@ -9,7 +9,7 @@ from broker.coordinator.groups.members import JoinRequest, Protocol
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.groups.rebalance import SyncRequest
 from broker.coordinator.groups.records import StoredOffset
-from chronik._kafka.client.group_members import _assigned
+from chronik._kafka.client.assignors import read_assignment
 from chronik._kafka.errors import ErrorCode
 from tests.simulation.clients import RETRY_US, Client, Refused, Rest
 from tests.simulation.coordinating import PLAIN_PARTITIONS, PLAIN_TOPIC
@@ -134,7 +134,7 @@ class Consumer(Client):
             return False
         self.counts["classic_in_consumer_group" if not joined.leader else "classic_generations"] += 1
         while not self._happens("member_left", 0.02):
-            yield from self._take({number for _, number in _assigned(synced.assignment)}, sent_us)
+            yield from self._take({number for _, number in read_assignment(synced.assignment)}, sent_us)
             yield from self._consume(joined.member_id, joined.generation_id)
             sent_us = self.cluster.scheduler.now_us
             if (yield from ask(lambda machine, done: machine.heartbeat(*own, done))) is not ErrorCode.NONE:
