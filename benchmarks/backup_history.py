@@ -27,7 +27,7 @@ def stored_bytes(world: Any, folder: str = "") -> int:
 
 def measure(partitions: int, bytes_per_second: int) -> float:
     value = bytes(bytes_per_second * INTERVAL_MS // 1000 - BATCH_BYTES)
-    world: Any = World(partitions, keep_ms=WEEK_MS)
+    world = World(partitions, keep_ms=WEEK_MS)
     written_bytes = 0
     overhead = 0.0
     with closing(world):

@@ -59,6 +59,7 @@ SLOW = (
     "simulation/test_undelete.py",
     "integration/test_restore.py",
     "integration/test_restore_shares.py",
+    "integration/test_backup_commands.py",
     "integration/test_diagnostics.py",
     "integration/test_live_page.py",
     "integration/test_rest_steps.py",

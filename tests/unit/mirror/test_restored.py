@@ -8,8 +8,8 @@ import pytest
 from broker.metadata.mirrors import TopicOrigin
 from broker.partition.copy_state import NOT_COPIED, PROMOTED, SEALED, CopyState
 from broker.partition.state import encode_command
+from tests.backups import World
 from tests.restored import restored
-from tests.unit.test_backup import World
 from wal.entry import EntryKind
 
 COPY = CopyState(epoch=7, complete_ms=1)
