@@ -21,7 +21,7 @@ from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.queues.mutants import QUEUE_MUTANTS
-from tests.simulation.remote.mutants import BACKUP_MUTANTS, TIERING_MUTANTS
+from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workloads import run_seed
@@ -37,6 +37,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "mirrors": MIRROR_MUTANTS,
     "tiering": TIERING_MUTANTS,
     "backup": BACKUP_MUTANTS,
+    "history": HISTORY_MUTANTS,
 }
 """By the workload that finds them, then by name. A name begins with its feature and a colon."""
 

@@ -24,3 +24,18 @@ def test_a_short_seed():
 def test_every_backup_is_whole(scene, seed):
     counts = run_seed(seed, "backup", scene=scene).counts
     assert [name for name in EFFECTS[scene] if not counts[name]] == []
+
+
+HISTORY_EFFECTS = {
+    "wrong_restore": ("went_back", "restored_later", "objects_deleted"),
+    "random_steps": ("taken_over", "restored_later", "objects_deleted"),
+    "emptied": ("restored",),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("scene", HISTORY_EFFECTS)
+def test_every_kept_backup_restores_its_moment(scene, seed):
+    counts = run_seed(seed, "history", scene=scene).counts
+    assert [name for name in HISTORY_EFFECTS[scene] if not counts[name]] == []

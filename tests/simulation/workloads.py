@@ -21,6 +21,7 @@ from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.remote.backup import Backup
+from tests.simulation.remote.history import History
 from tests.simulation.remote.tiering import Tiering
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
@@ -50,6 +51,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "mirrors": Mirroring,
     "tiering": Tiering,
     "backup": Backup,
+    "history": History,
 }
 
 

@@ -37,10 +37,10 @@ SETTINGS = {
 class Backup(BucketCluster):
     """`ends`: the acknowledged end of each partition at some times. `checked`: the name of the last manifest that was restored."""
 
-    def __init__(self, seed, scene=""):
+    def __init__(self, seed, scene="", keep_ms=4_000):
         scene = scene or SCENES[seed % len(SCENES)]
         spare = scene in ("faults", "leaderless")
-        super().__init__(seed, scene, spare=spare, failure_rate=0.02, limits=LIMITS, backup_interval_ms=1_500)
+        super().__init__(seed, scene, spare=spare, failure_rate=0.02, limits=LIMITS, backup_interval_ms=1_500, keep_ms=keep_ms)
         self.archive = Archive(self.bucket.without_faults())
         self.producers = []
         self.ends = []
@@ -264,6 +264,7 @@ class Backup(BucketCluster):
             offset = found.offsets.get((GROUP, LEDGER, job.number))
             if offset != last:
                 raise Broken(f"Torn: {job.name} has records up to {last} and offset {offset} in backup {manifest.number}")
+        return manifest, found
 
     def _check_records(self, producer, end, found, number):
         history = producer.history

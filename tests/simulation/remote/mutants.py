@@ -2,7 +2,7 @@
 
 import asyncio
 
-from broker.backup import collecting, cutting, rounds, saving
+from broker.backup import checking, collecting, cutting, keeping, pinning, rounds, saving
 from broker.coordinator.transactions.gate import CommitGate
 from broker.node.parts import prefix
 from broker.partition.transactions import AbortedIndex
@@ -107,5 +107,31 @@ BACKUP_MUTANTS = {
     "backup: the owner record is written only once": _mutant("older_disks", "TwoOwners", (Ownership, "_renew", _renew_once)),
     "backup: two histories are joined": _mutant(
         "older_disks", "TwoHistories", (rounds.Rounds, "_history", lambda _: ""), (saving, "continues", lambda chain, *_: chain.start is None)
+    ),
+}
+
+
+def _inherited_with_own_keep(backups, keep_ms, since_takeover_ms):
+    return list(backups) if since_takeover_ms < keep_ms else []
+
+
+async def _no(*_):
+    return False
+
+
+async def _no_names(*_):
+    return []
+
+
+HISTORY_MUTANTS = {
+    "history: tiered objects are not checked": _mutant("emptied", "FalseStatus", (checking.Checker, "_first_lost", _nothing)),
+    "history: a takeover applies its own backup_keep": _mutant("wrong_restore", "Shortened", (keeping, "_inherited", _inherited_with_own_keep)),
+    "history: objects of another history are orphans": _mutant("wrong_restore", "NotRestored|MissingObject", (Pins, "spares_orphans", _no)),
+    "history: only the newest backup pins": _mutant("wrong_restore", "", (pinning.PinReader, "_oldest_starts", lambda *_: None)),
+    "history: only the newest backup is kept": _mutant("wrong_restore", "", (keeping, "_unexpired", lambda backups, _: backups[-1:])),
+    "history: abandoned objects stay": _mutant("wrong_restore", "", (collecting.Collector, "_abandoned", _no_names)),
+    "history: needed objects are taken for abandoned": _mutant("wrong_restore", "", (collecting.Collector, "_drop_needed", _nothing)),
+    "history: shared pieces are not settled": _mutant(
+        "wrong_restore", "", (saving, "merges", lambda *_: []), (saving, "shared_tail", lambda chain, *_: len(chain.pieces))
     ),
 }
