@@ -202,6 +202,9 @@ mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
 
 # The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--minutes 30' passes options.
-compare: $(STAMP)
-	-$(BIN)/python -m tests.packaging.build
+compare: compiled
 	$(BIN)/python -m benchmarks.comparison $(COMPARE)
+
+# Another benchmark, with compiled nodes. BENCHMARK='readers --help' names it and passes options.
+benchmark: compiled
+	$(BIN)/python -m benchmarks.$(or $(BENCHMARK),$(error name one, as in BENCHMARK=readers))
