@@ -64,7 +64,8 @@ class Newcomer:
     def receive(self, source: str) -> str:
         """Copy `source`, GIT or the path of a wheel, into the home. Returns the installer's argument for it."""
         if source == GIT:
-            subprocess.run(["git", "clone", "--quiet", "--bare", "--no-hardlinks", CHECKOUT, self.home / "chronik"], check=True)
+            # Packed, as on a server. From loose objects, git would compress the whole history for the installer.
+            subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", CHECKOUT, self.home / "chronik"], check=True)
             argument = f"git+{(self.home / 'chronik').as_uri()}"
         else:
             argument = str(shutil.copy(source, self.home))
