@@ -10,20 +10,22 @@ import pytest
 if TYPE_CHECKING:
     from chronik.testing import Cluster
 
-FIXTURES = frozenset({"kafka", "kafka_cluster", "shared_kafka", "shared_kafka_cluster"})
+SHARED = frozenset({"shared_kafka", "shared_kafka_cluster"})
+FIXTURES = SHARED | {"kafka", "kafka_cluster"}
+MARK = "chronik"
 LOG_LINES = 15
 
 
 @pytest.fixture
-def kafka() -> Iterator[Cluster]:
+def kafka(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A new broker for each test: `KafkaProducer(bootstrap_servers=kafka.bootstrap_servers)`."""
-    yield from _cluster(1)
+    yield from _cluster(**{"nodes": 1, **_marked_options(request.node)})
 
 
 @pytest.fixture
-def kafka_cluster() -> Iterator[Cluster]:
+def kafka_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A new cluster of three brokers for each test."""
-    yield from _cluster(3)
+    yield from _cluster(**{"nodes": 3, **_marked_options(request.node)})
 
 
 @pytest.fixture(scope="session")
@@ -38,11 +40,33 @@ def shared_kafka_cluster() -> Iterator[Cluster]:
     yield from _cluster(3)
 
 
-def _cluster(nodes: int) -> Iterator[Cluster]:
+def _cluster(nodes: int, **options: Any) -> Iterator[Cluster]:
     from chronik.testing import Cluster
 
-    with Cluster(nodes) as cluster:
+    with Cluster(nodes, **options) as cluster:
         yield cluster
+
+
+def _marked_options(item: pytest.Item) -> dict[str, Any]:
+    """The arguments of the test's marks. Those of the test replace those of its class and module."""
+    options: dict[str, Any] = {}
+    for mark in item.iter_markers(MARK):
+        if mark.args:
+            pytest.fail(f"the mark {MARK} takes the arguments of Cluster by name, as in @pytest.mark.{MARK}(tls=True)", pytrace=False)
+        options = {**mark.kwargs, **options}
+    return options
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", f"{MARK}(**options): arguments of chronik.testing.Cluster for the fixtures kafka and kafka_cluster")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Refuse a mark that would not act."""
+    used = _fixtures_of(item)
+    if used and used <= SHARED and _marked_options(item):
+        advice = "use kafka or kafka_cluster, or write a fixture with chronik.testing.Cluster"
+        pytest.fail(f"the mark {MARK} cannot change {min(used)}, which other tests share; {advice}", pytrace=False)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -70,13 +94,13 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Start the helper process if a test needs a broker, so that it imports the broker's code while the first tests are set up."""
     if session.config.option.collectonly:
         return
-    if any(_wants_broker(item) for item in session.items):
+    if any(_fixtures_of(item) for item in session.items):
         from chronik.testing.helper import helper
 
         helper()
 
 
-def _wants_broker(item: pytest.Item) -> bool:
-    """Whether a test uses a fixture of this module, not a user's fixture of the same name."""
+def _fixtures_of(item: pytest.Item) -> set[str]:
+    """The fixtures of this module that a test uses, without a user's fixtures of the same names."""
     definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
-    return any(definitions[name][-1].func.__module__ == __name__ for name in FIXTURES.intersection(definitions))
+    return {name for name in FIXTURES.intersection(definitions) if definitions[name][-1].func.__module__ == __name__}

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from chronik._kafka.client.connection import Connection
 from chronik._kafka.protocol._generated import describe_producers, fetch, list_offsets, metadata
-from cli.testing.kafka_client import KafkaClient
+from cli.testing.kafka_client import CLIENT_ID
 
 EARLIEST = -2
 
@@ -11,8 +12,11 @@ EARLIEST = -2
 METADATA_VERSION, LIST_OFFSETS_VERSION, FETCH_VERSION = 9, 5, 11
 
 
-class Wire(KafkaClient):
+class Wire(Connection):
     """One connection to 127.0.0.1:`port`; a context manager."""
+
+    def __init__(self, port: int, seconds: float = 10.0) -> None:
+        super().__init__("127.0.0.1", port, seconds, CLIENT_ID.decode())
 
     def topic(self, name: str) -> metadata.MetadataResponseTopic:
         """Metadata of a topic from this node; never creates the topic."""

@@ -2,32 +2,31 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
-from base64 import b64decode, b64encode
+import itertools
+import warnings
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Literal, Self
 
-from chronik.testing.helper import ClusterError, Helper, UnknownTopicError, helper
+from chronik.testing.clients import Access
+from chronik.testing.helper import ClusterError, Helper, helper
+from chronik.testing.records import Headers, data_to_send, headers_to_send, received, timestamp_to_send
+from chronik.testing.records import Record as Record
+from chronik.testing.schemas import Schema
+from chronik.testing.waiting import Result, Waiting, check_not_in_coroutine, in_thread
 
 TIMEOUT_S = 10.0
-POLL_S = 0.02
+REBALANCE_S = 30.0
+PARTITIONERS = ("murmur2", "crc32")
 __tracebackhide__ = True
 """pytest ends the traceback of an error at the line of the test."""
-Result = TypeVar("Result")
+Assignment = dict[str, list[tuple[str, int]]]
+_numbers = itertools.count(1)
 
 
-class Record(NamedTuple):
-    """One committed record. `timestamp`: ms since 1970."""
-
-    topic: str
-    partition: int
-    offset: int
-    timestamp: int
-    key: bytes | None
-    value: bytes | None
-    headers: tuple[tuple[str, bytes | None], ...]
+class SettingWarning(UserWarning):
+    """A setting of a cluster is accepted, but does not act as written."""
 
 
 class Fault:
@@ -52,63 +51,75 @@ class Fault:
         self.end()
 
 
-class _Waiting(Generic[Result]):
-    """Repeated evaluation of a condition. `result`: that of the last attempt; `reason`: set instead when a topic was missing."""
-
-    result: Result
-
-    def __init__(self, condition: Callable[[], Result], timeout: float) -> None:
-        self._condition = condition
-        self._timeout = timeout
-        self._end = time.monotonic() + timeout
-        self.reason = ""
-
-    def attempt(self) -> bool:
-        try:
-            self.result, self.reason = self._condition(), ""
-        except UnknownTopicError as error:
-            self.reason = str(error)
-            return False
-        return bool(self.result)
-
-    @property
-    def over(self) -> bool:
-        return time.monotonic() > self._end
-
-    def check(self) -> None:
-        if self.over:
-            raise AssertionError(f"the condition was not met within {self._timeout:g} s; {self.reason or f'it returned {self.result!r}'}")
-
-
 class Cluster:
     """One or more nodes that run from `start()` to `stop()`. A context manager, for `with` and `async with`.
 
-    `settings`: Kafka broker settings by their Kafka names. All methods are thread-safe. They block, most of them for milliseconds; in a coroutine,
-    call slow ones with `asyncio.to_thread`.
+    All methods are thread-safe. They block, most of them for milliseconds; in a coroutine, call slow ones with `asyncio.to_thread`. They need no
+    login, and neither ACLs nor faults affect them.
+
+    Args:
+        settings: Kafka broker settings by their Kafka names.
+        users: passwords by user. Clients must log in, with SCRAM or PLAIN.
+        acls: clients may do only what `allow` permits.
+        tls: True encrypts all ports of clients. With "mutual", clients need a certificate, which names their user.
+        port: the Kafka port of node 1; further nodes take the next ones. None: any free ones.
+        host: the address that Kafka, schema registry and REST proxy bind. Whoever reaches it is a client like any other.
+        advertised_host: the host that clients get for each broker. None: the address that they have connected to.
     """
 
-    def __init__(self, nodes: int = 1, settings: Mapping[str, object] | None = None) -> None:
+    def __init__(
+        self,
+        nodes: int = 1,
+        settings: Mapping[str, object] | None = None,
+        *,
+        users: Mapping[str, str] | None = None,
+        acls: bool = False,
+        tls: bool | Literal["mutual"] = False,
+        port: int | None = None,
+        host: str = "127.0.0.1",
+        advertised_host: str | None = None,
+    ) -> None:
         if nodes < 1:
             raise ValueError(f"a cluster has at least one node, not {nodes}")
+        _check_options(users, acls, tls, port)
         self.nodes = nodes
         self.bootstrap_servers = ""
         self.schema_registry_url = ""
         """One URL for each node, separated by commas, as serializers take them."""
         self.rest_proxy_urls: list[str] = []
         """The REST proxy of each node, beginning with node 1."""
-        self._settings = {name: _setting(value) for name, value in (settings or {}).items()}
+        self.ca_file: str | None = None
+        """With `tls`: the authority that clients must trust, in PEM format."""
+        self._options = {
+            "nodes": nodes,
+            "settings": _settings(settings),
+            "users": dict(users or {}),
+            "acls": acls,
+            "tls": tls,
+            "port": port,
+            "host": host,
+            "advertised_host": advertised_host,
+        }
         self._helper: Helper | None = None
         self._number = 0
 
     def start(self) -> None:
-        """Start the nodes and return when all of them are ready."""
+        """Start the nodes and return when all their ports accept requests."""
         if self._helper is not None:
             raise ClusterError("the cluster is started already")
-        found = helper()
-        started = found.call("start", nodes=self.nodes, settings=self._settings)
-        self._helper, self._number, self.bootstrap_servers = found, started["cluster"], started["bootstrap_servers"]
+        self._number = next(_numbers)
+        self._helper = helper()
+        try:
+            started = self._call("start", options=self._options)
+            for text in started["warnings"]:
+                warnings.warn(text, SettingWarning, stacklevel=2)
+        except BaseException:  # after Ctrl-C, a time limit or a warning that is an error, the nodes do run
+            self.stop()
+            raise
+        self.bootstrap_servers = started["bootstrap_servers"]
         self.schema_registry_url = started["schema_registry_url"]
         self.rest_proxy_urls = started["rest_proxy_urls"]
+        self.ca_file = started["ca_file"]
 
     def stop(self) -> None:
         """Kill the nodes and remove their data. May be called again."""
@@ -124,11 +135,11 @@ class Cluster:
         self.stop()
 
     async def __aenter__(self) -> Self:
-        await asyncio.to_thread(self.start)
+        await in_thread(self.start)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await asyncio.to_thread(self.stop)
+        await in_thread(self.stop)
 
     def __repr__(self) -> str:
         return f"<Cluster of {self.nodes}: {self.bootstrap_servers or 'not started'}>"
@@ -138,16 +149,103 @@ class Cluster:
             raise ClusterError("the cluster is not running; use it inside `with Cluster() as kafka:`, or call start()")
         return self._helper.call(name, cluster=self._number, **arguments)
 
+    # Clients. `user`: by default the first of `users`.
+
+    def confluent_config(self, user: str | None = None) -> dict[str, Any]:
+        """Address, login and TLS for confluent-kafka: `Producer(kafka.confluent_config())`."""
+        return self._access(user).for_confluent_kafka()
+
+    def kafka_python_config(self, user: str | None = None) -> dict[str, Any]:
+        """Address, login and TLS for kafka-python: `KafkaProducer(**kafka.kafka_python_config())`."""
+        return self._access(user).for_kafka_python()
+
+    def aiokafka_config(self, user: str | None = None) -> dict[str, Any]:
+        """Address, login and TLS for aiokafka: `AIOKafkaProducer(**kafka.aiokafka_config())`."""
+        return self._access(user).for_aiokafka()
+
+    def schema_registry_config(self, user: str | None = None) -> dict[str, Any]:
+        """URL, login and TLS for confluent-kafka's `SchemaRegistryClient`."""
+        return self._access(user).for_schema_registry()
+
+    def _access(self, user: str | None) -> Access:
+        return Access(self.bootstrap_servers, self.schema_registry_url, **self._call("access", user=user))
+
+    def allow(
+        self,
+        user: str,
+        *operations: str,
+        topic: str | None = None,
+        group: str | None = None,
+        transactional_id: str | None = None,
+        cluster: bool = False,
+        prefix: bool = False,
+    ) -> None:
+        """Add ACLs that allow each operation on each named resource: `allow("app", "read", topic="orders", group="billing")`.
+
+        "*" stands for all users or names. With `prefix`, the names are prefixes. Returns when the ACLs act on all running nodes.
+        """
+        resources = _resources(operations, topic, group, transactional_id, cluster)
+        self._call("add_acls", user=user, operations=operations, resources=resources, prefix=prefix, allow=True)
+
+    def deny(
+        self,
+        user: str,
+        *operations: str,
+        topic: str | None = None,
+        group: str | None = None,
+        transactional_id: str | None = None,
+        cluster: bool = False,
+        prefix: bool = False,
+    ) -> None:
+        """Like `allow`, but the ACLs deny the operations, whatever others allow."""
+        resources = _resources(operations, topic, group, transactional_id, cluster)
+        self._call("add_acls", user=user, operations=operations, resources=resources, prefix=prefix, allow=False)
+
     # Topics and records
 
     def create_topic(self, name: str, partitions: int = 1, replication_factor: int | None = None, config: Mapping[str, object] | None = None) -> None:
         """Create a topic and wait until every node knows it. `config`: topic settings by their Kafka names."""
-        texts = {key: _setting(value) for key, value in (config or {}).items()}
-        self._call("create_topic", name=name, partitions=partitions, replication_factor=replication_factor or -1, config=texts)
+        self._call("create_topic", name=name, partitions=partitions, replication_factor=replication_factor or -1, config=_settings(config))
 
-    def produce(self, topic: str, *values: bytes | str | None, key: bytes | str | None = None, partition: int = 0) -> int:
-        """Write records with acks=all; returns the offset of the first. Creates a missing topic. For tests of consumers."""
-        return int(self._call("produce", topic=topic, partition=partition, records=[[_encode(key), _encode(value)] for value in values]))
+    def delete_topic(self, name: str) -> None:
+        """Delete a topic and wait until no node has it."""
+        self._call("delete_topic", name=name)
+
+    def produce(
+        self,
+        topic: str,
+        *values: Any,
+        key: Any = None,
+        partition: int | None = None,
+        headers: Headers | None = None,
+        timestamp: int | datetime | None = None,
+        schema: Schema | None = None,
+        key_schema: Schema | None = None,
+        partitioner: Literal["murmur2", "crc32"] = "murmur2",
+    ) -> int:
+        """Write one record for each value with acks=all; returns the offset of the first. Creates a missing topic. For tests of consumers.
+
+        Args:
+            values: bytes, str or None. With `schema`: JSON types, bytes and Decimal, which are encoded as Confluent's serializers do.
+            key: the same for all records. `key_schema` is its schema.
+            partition: by default that of the key; without a key, 0.
+            headers: a dict, or pairs if names repeat.
+            timestamp: a datetime or ms since 1970; by default now.
+            partitioner: "murmur2" as Kafka's Java client, kafka-python and aiokafka; "crc32" as confluent-kafka by default.
+        """
+        if partitioner not in PARTITIONERS:
+            raise ValueError(f"partitioner is {partitioner!r}, but must be one of {', '.join(PARTITIONERS)}")
+        offset: int = self._call(
+            "produce",
+            topic=topic,
+            key=data_to_send([key], key_schema, "key"),
+            values=data_to_send(values, schema, "value"),
+            headers=headers_to_send(headers or ()),
+            timestamp=timestamp_to_send(timestamp),
+            partition=partition,
+            partitioner=partitioner,
+        )
+        return offset
 
     def records(self, topic: str, count: int = 0, partition: int | None = None, timeout: float = TIMEOUT_S) -> list[Record]:
         """Committed records of a topic, by partition and offset. Waits until there are at least `count`.
@@ -162,19 +260,11 @@ class Cluster:
             found[:] = self._records(topic, partition)
             return len(found) >= count
 
-        waiting = _Waiting(enough, timeout)
-        while not waiting.attempt():
-            _check_not_in_event_loop("records(…, count=…)")
-            if waiting.over:
-                raise AssertionError(f"no {count} records in topic {topic!r} within {timeout:g} s; {waiting.reason or _describe(found)}")
-            time.sleep(POLL_S)
+        Waiting(enough, timeout, f"no {count} records in topic {topic!r}", lambda: _describe(found)).block("records(…, count=…)")
         return found
 
     def _records(self, topic: str, partition: int | None) -> list[Record]:
-        return [
-            Record(topic, index, offset, timestamp, _decode(key), _decode(value), tuple((name, _decode(content)) for name, content in headers))
-            for index, offset, timestamp, key, value, headers in self._call("records", topic=topic, partition=partition)
-        ]
+        return [received(topic, row) for row in self._call("records", topic=topic, partition=partition)]
 
     def committed(self, group: str, topic: str) -> dict[int, int]:
         """Committed offsets of a consumer group, by partition."""
@@ -182,32 +272,46 @@ class Cluster:
 
     def configure_group(self, group: str, config: Mapping[str, object]) -> None:
         """Set settings of a group by their Kafka names. The group need not exist yet."""
-        self._call("configure_group", group=group, config={key: _setting(value) for key, value in config.items()})
+        self._call("configure_group", group=group, config=_settings(config))
 
     def lag(self, group: str) -> int | None:
         """Records that a group has not committed, or a share group has not finished. None until it has an offset in each partition with records."""
         found: int | None = self._call("lag", group=group)
         return found
 
+    def assignment(self, group: str) -> Assignment:
+        """The (topic, partition) pairs of each member of a group, by member id. Empty unless the group is stable and has partitions."""
+        return self._assignment(group)[0]
+
+    def wait_for_assignment(self, group: str, members: int | None = None, timeout: float = REBALANCE_S) -> Assignment:
+        """Wait until `assignment` is not empty, and has exactly `members` members if that is given. Raises AssertionError after `timeout` seconds."""
+        state = ""
+
+        def complete() -> Assignment:
+            nonlocal state
+            found, reason = self._assignment(group)
+            state = reason or f"it has {len(found)} members"
+            return found if members in (None, len(found)) else {}
+
+        goal = f"group {group!r} had no assignment" + ("" if members is None else f" for {members} members")
+        return Waiting(complete, timeout, goal, lambda: state).block("wait_for_assignment")
+
+    def _assignment(self, group: str) -> tuple[Assignment, str]:
+        """The assignment, and why it is empty."""
+        found = self._call("assignment", group=group)
+        return {member: [(topic, number) for topic, number in places] for member, places in found["members"].items()}, found["reason"]
+
     def wait_for(self, condition: Callable[[], Result], timeout: float = TIMEOUT_S) -> Result:
         """Call `condition` until its result is true, and return the result. Raises AssertionError with the last result after `timeout` seconds.
 
         Also waits while `condition` uses a topic that does not exist yet.
         """
-        _check_not_in_event_loop("wait_for")
-        waiting = _Waiting(condition, timeout)
-        while not waiting.attempt():
-            waiting.check()
-            time.sleep(POLL_S)
-        return waiting.result
+        check_not_in_coroutine("wait_for")
+        return Waiting(condition, timeout).block("wait_for")
 
     async def async_wait_for(self, condition: Callable[[], Result], timeout: float = TIMEOUT_S) -> Result:
         """`wait_for` for coroutines: does not block the event loop between two calls of `condition`."""
-        waiting = _Waiting(condition, timeout)
-        while not waiting.attempt():
-            waiting.check()
-            await asyncio.sleep(POLL_S)
-        return waiting.result
+        return await Waiting(condition, timeout).wait()
 
     # Nodes
 
@@ -258,26 +362,35 @@ class Cluster:
         self._call("end_faults")
 
 
+def _check_options(users: object, acls: object, tls: object, port: object) -> None:
+    if users is not None and not (isinstance(users, Mapping) and all(isinstance(text, str) and text for pair in users.items() for text in pair)):
+        raise ValueError("users must map names to passwords, none of them empty, as in users={'app': 'secret'}")
+    if not isinstance(acls, bool):
+        raise TypeError("acls is True or False; add ACLs with allow() after the start")
+    if tls not in (False, True, "mutual"):
+        raise ValueError(f"tls is {tls!r}, but must be False, True or 'mutual'")
+    if port is not None and not isinstance(port, int):
+        raise TypeError(f"port is {port!r}, but must be a number")
+
+
+def _settings(given: Mapping[str, object] | None) -> dict[str, str]:
+    return {name: _setting(value) for name, value in (given or {}).items()}
+
+
 def _setting(value: object) -> str:
+    if isinstance(value, list | tuple):
+        return ",".join(map(_setting, value))
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _encode(data: bytes | str | None) -> str | None:
-    return None if data is None else b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
-def _decode(text: str | None) -> bytes | None:
-    return None if text is None else b64decode(text)
+def _resources(operations: tuple[str, ...], topic: str | None, group: str | None, transactional_id: str | None, cluster: bool) -> dict[str, str]:
+    """The names of an ACL's resources, by type."""
+    names = {"topic": topic, "group": group, "transactional_id": transactional_id, "cluster": "" if cluster else None}
+    resources = {kind: name for kind, name in names.items() if name is not None}
+    if not operations or not resources:
+        raise ValueError("an ACL needs an operation and a resource, as in allow('app', 'write', topic='orders')")
+    return resources
 
 
 def _describe(records: list[Record]) -> str:
     return f"found {len(records)}" + (f", the last: {[record.value for record in records[-3:]]}" if records else "")
-
-
-def _check_not_in_event_loop(what: str) -> None:
-    """Raise ClusterError when called in a coroutine: it would block the event loop on which the condition depends."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    raise ClusterError(f"{what} would block the running event loop; use `await kafka.async_wait_for(lambda: …)`")

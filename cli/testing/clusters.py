@@ -8,35 +8,22 @@ import shutil
 import socket
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import chronik
 from chronik import _processes as processes
-from cli.config import load
 from cli.exits import describe_exit
 from cli.testing.faults import Fault
+from cli.testing.layout import Layout, NodeLayout, Options
 from cli.testing.node import run_test_node
-from cli.testing.ports import Reservation
 from wal import system
 
 READY_S = 30.0
 RESPONSE_S = 10.0
 STOP_S = 15.0
 LOG_LINES = 15
-QUICK = {
-    "group.initial.rebalance.delay.ms": "0",
-    "group.consumer.assignment.interval.ms": "0",
-    "group.consumer.heartbeat.interval.ms": "200",
-    "group.share.heartbeat.interval.ms": "200",
-    "group.share.min.record.lock.duration.ms": "1000",
-    "group.streams.assignment.interval.ms": "0",
-    "group.streams.heartbeat.interval.ms": "1000",
-    "group.streams.initial.rebalance.delay.ms": "0",
-    "offsets.topic.num.partitions": "3",
-    "transaction.state.log.num.partitions": "3",
-}
-"""Kafka settings for a faster start: no wait for more members of a new group, fast rebalances, and few partitions for internal topics."""
 
 
 class ClusterError(Exception):
@@ -50,13 +37,11 @@ class UnknownTopicError(ClusterError):
 class Node:
     """One node. Invariant: `control` is open until the end of the process is detected."""
 
-    def __init__(self, node_id: int, directory: Path, ports: tuple[int, int, int], flags: Mapping[str, Any]) -> None:
-        self.node_id = node_id
-        self.directory = directory
-        self.kafka_port, self.raft_port, self.admin_port = ports
-        self.flags = flags
-        self.log = directory / "node.log"
-        self.disk_faults = directory / "disk-faults.json"
+    def __init__(self, layout: NodeLayout) -> None:
+        self.layout = layout
+        self.node_id = layout.node_id
+        self.log = layout.directory / "node.log"
+        self.disk_faults = layout.directory / "disk-faults.json"
         self.process: processes.Process | processes.Fork | None = None
         self.paused = False
         self.control: socket.socket | None = None
@@ -140,48 +125,17 @@ class Node:
 
 
 class Cluster:
-    """Nodes 1 to `count` on 127.0.0.1, with their data in a new directory below `root`. `settings`: Kafka broker settings."""
+    """The nodes of one `chronik.testing.Cluster`, with their data in a new directory below `root`."""
 
-    def __init__(self, number: int, root: Path, count: int, settings: Mapping[str, str]) -> None:
-        self.number = number
-        self.directory = directory = root / f"cluster-{number}"
-        self._reserved = Reservation(5 * count)
-        ports = [self._reserved.ports[3 * i : 3 * i + 3] for i in range(count)]
-        seeds = ",".join(f"{i + 1}@127.0.0.1:{raft}" for i, (_, raft, _) in enumerate(ports))
-        self.settings = {"default.replication.factor": str(min(3, count)), **QUICK, **settings}
-        self.nodes: dict[int, Node] = {}
-        for node_id, (kafka, raft, admin) in enumerate(ports, 1):
-            place = directory / f"node-{node_id}"
-            flags = {
-                "cluster.node_id": node_id,
-                "kafka_host": "127.0.0.1",
-                "kafka_port": kafka,
-                "admin_host": "127.0.0.1",
-                "admin_port": admin,
-                "schema_registry_port": self._reserved.ports[-node_id],
-                "rest_proxy_port": self._reserved.ports[-count - node_id],
-                "advertised_host": "127.0.0.1",
-                "data_dir": str(place / "data"),
-                "remote.url": system.file_url(directory / "bucket"),
-                **({"cluster.node_addr": f"127.0.0.1:{raft}", "cluster.seed_nodes": seeds} if count > 1 else {}),
-            }
-            self.nodes[node_id] = Node(node_id, place, (kafka, raft, admin), flags)
-            place.mkdir(parents=True)
+    def __init__(self, number: int, root: Path, options: Options) -> None:
+        self.directory = root / f"cluster-{number}"
+        self.layout = Layout(options, self.directory)
+        self.nodes = {one.node_id: Node(one) for one in self.layout.nodes}
+        for one in self.layout.nodes:
+            one.directory.mkdir(parents=True)
         self._faults: dict[int, Fault] = {}
         self._next_fault = 1
         self.fail_disk(self.nodes.values())
-
-    @property
-    def bootstrap_servers(self) -> str:
-        return ",".join(f"127.0.0.1:{node.kafka_port}" for node in self.nodes.values())
-
-    @property
-    def rest_proxy_urls(self) -> list[str]:
-        return [f"http://127.0.0.1:{node.flags['rest_proxy_port']}" for node in self.nodes.values()]
-
-    @property
-    def schema_registry_url(self) -> str:
-        return ",".join(f"http://127.0.0.1:{node.flags['schema_registry_port']}" for node in self.nodes.values())
 
     def start(self, nodes: Iterable[Node]) -> None:
         """Start `nodes` and return when all of them are ready."""
@@ -193,8 +147,7 @@ class Cluster:
 
     def fork(self, node: Node) -> None:
         """Start a node. Its first message reports that it is ready."""
-        load(node.flags, {}, None, self.settings)  # the test gets an error in the settings from here, not from a log
-        order = {"flags": node.flags, "settings": self.settings, "faults": list(self._faults.values()), "disk": str(node.disk_faults)}
+        order = {"flags": node.layout.flags, "settings": node.layout.settings, "faults": list(self._faults.values()), "disk": str(node.disk_faults)}
         node.control, theirs = processes.socket_pair()
         with theirs:
             node.process = processes.fork_or_start(run_test_node, [*chronik.program(), "testing", "--node"], theirs, node.log)
@@ -228,9 +181,18 @@ class Cluster:
         except OSError:
             return 0
 
-    def send_faults(self) -> None:
+    def send_faults(self, spare_gateway: bool = False) -> None:
         for node in list(self.running()):
-            node.request(faults=list(self._faults.values()))
+            node.request(faults=[fault._replace(spares_gateway=spare_gateway) for fault in self._faults.values()])
+
+    @contextmanager
+    def sparing_registry(self) -> Iterator[None]:
+        """While the helper uses the schema registry, faults skip the registry's own Kafka requests."""
+        self.send_faults(spare_gateway=True)
+        try:
+            yield
+        finally:
+            self.send_faults()
 
     def fail_disk(self, nodes: Iterable[Node], **how: Any) -> None:
         """Set the disk faults of `nodes` (`how`: see `wal.tools.faults`). fsync is always skipped: test data need not survive a power failure."""
@@ -250,5 +212,5 @@ class Cluster:
         self.kill()
         for node in self.nodes.values():
             node.kill()
-        self._reserved.close()
+        self.layout.close()
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -25,6 +25,7 @@ from wal import system
 POLL_S = 0.002
 METADATA = MetadataResponse.api_key
 OWN_CLIENT = CLIENT_ID.decode()
+GATEWAY_CLIENT = "chronik-gateway"
 
 
 class Fault(NamedTuple):
@@ -39,6 +40,7 @@ class Fault(NamedTuple):
     delay_ms: int = 0
     lose_answer: bool = False
     times: int = 0
+    spares_gateway: bool = False
 
     def hit(self) -> bool:
         """Count a request; False when the fault has already affected `times` requests.
@@ -81,6 +83,8 @@ class RequestFaults:
         ordinary, faults = request.route.handle, by_key.get(request.route.key)
         if not faults or request.client_id == OWN_CLIENT:
             return ordinary(request)
+        if request.client_id == GATEWAY_CLIENT:
+            faults = [fault for fault in faults if not fault.spares_gateway]
         hits = [fault for fault in faults if fault.hit()]
         handle = ordinary
         if any(fault.lose_answer for fault in hits):

@@ -13,6 +13,7 @@ import stat
 import sys
 import tempfile
 import time
+import traceback
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
@@ -25,9 +26,11 @@ from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.records.reader import Record
 from cli.config import ConfigError, nearest
 from cli.exits import Exit
+from cli.testing.access import add_acls, client_access, create_users
 from cli.testing.clusters import READY_S, Cluster, ClusterError, Node, UnknownTopicError
 from cli.testing.faults import METADATA
-from cli.testing.groups import configure_group, group_lag
+from cli.testing.groups import configure_group, group_assignment, group_lag
+from cli.testing.layout import Options
 from cli.testing.topics import Topics
 from wal import system
 
@@ -46,32 +49,37 @@ class Helper:
         self._single_starts = 0
         self._spare: Cluster | None = None
 
-    def start(self, nodes: int, settings: Mapping[str, str]) -> dict[str, Any]:
-        if nodes > 1:
+    def start(self, cluster: int, options: Mapping[str, Any]) -> dict[str, Any]:
+        """`cluster`: its number in later calls. The test process chooses it, so that it can stop a cluster whose start it has interrupted."""
+        wanted = Options(**options)
+        if wanted.nodes > 1:
             import raft.transport.network  # noqa: F401 - import it once here instead of in each node
-        ordinary = nodes == 1 and not settings
+        ordinary = wanted == Options()
         self._single_starts += ordinary
         if ordinary and self._spare is not None:
-            cluster, self._spare = self._spare, None
+            started, self._spare = self._spare, None
         else:
-            cluster = self._fork(nodes, settings)
+            started = self._fork(wanted)
         try:
-            for node in cluster.nodes.values():
+            for node in started.nodes.values():
                 node.receive(READY_S)
+            create_users(started)
         except BaseException:
-            cluster.remove()
+            started.remove()
             raise
-        self._clusters[cluster.number] = cluster
+        self._clusters[cluster] = started
+        layout = started.layout
         return {
-            "cluster": cluster.number,
-            "bootstrap_servers": cluster.bootstrap_servers,
-            "schema_registry_url": cluster.schema_registry_url,
-            "rest_proxy_urls": cluster.rest_proxy_urls,
+            "bootstrap_servers": ",".join(one.kafka_address for one in layout.nodes),
+            "schema_registry_url": ",".join(one.registry_url for one in layout.nodes),
+            "rest_proxy_urls": [one.rest_proxy_url for one in layout.nodes],
+            "ca_file": None if layout.certificates is None else str(layout.certificates.ca_file),
+            "warnings": layout.warnings,
         }
 
-    def _fork(self, nodes: int, settings: Mapping[str, str]) -> Cluster:
+    def _fork(self, options: Options) -> Cluster:
         self._made += 1
-        cluster = Cluster(self._made, self._directory, nodes, settings)
+        cluster = Cluster(self._made, self._directory, options)
         try:
             for node in cluster.nodes.values():
                 cluster.fork(node)
@@ -82,16 +90,20 @@ class Helper:
 
     def stop(self, cluster: int) -> None:
         """Kill the nodes. `tidy` removes their data."""
-        found = self._clusters.pop(cluster)
+        found = self._clusters.pop(cluster, None)
+        if found is None:
+            return  # its start has failed
         found.kill()
         self._stopped.append(found)
+        if found.layout.options.port is not None or found.layout.options.settings:
+            self.tidy()  # the test may need a port that it has named
 
     def tidy(self) -> None:
         """Run work that no test needs to wait for: remove stopped clusters and, after two single nodes, start a third in advance."""
         while self._stopped:
             self._stopped.pop().remove()
         if self._single_starts > 1 and self._spare is None:
-            self._spare = self._fork(1, {})
+            self._spare = self._fork(Options())
 
     def remove_all(self) -> None:
         for cluster in (*self._clusters.values(), *self._stopped, *([self._spare] if self._spare is not None else [])):
@@ -174,6 +186,9 @@ class Helper:
     def create_topic(self, cluster: int, name: str, partitions: int, replication_factor: int, config: Mapping[str, str]) -> None:
         Topics(self._clusters[cluster]).create(name, partitions, replication_factor, config)
 
+    def delete_topic(self, cluster: int, name: str) -> None:
+        Topics(self._clusters[cluster]).delete(name)
+
     def records(self, cluster: int, topic: str, partition: int | None) -> list[Any]:
         """[partition, offset, timestamp, key, value, [[header, value], …]] of each record."""
         return [
@@ -181,11 +196,27 @@ class Helper:
             for index, one in Topics(self._clusters[cluster]).records(topic, partition)
         ]
 
-    def produce(self, cluster: int, topic: str, partition: int, records: Iterable[Any]) -> int:
-        """Append `records`, each [key, value]; returns the offset of the first."""
-        now_ms = time.time_ns() // 1_000_000
-        made = [Record(0, now_ms, _bytes(key), _bytes(value)) for key, value in records]
-        return Topics(self._clusters[cluster]).produce(topic, partition, made)
+    def produce(
+        self,
+        cluster: int,
+        topic: str,
+        key: Mapping[str, Any],
+        values: Mapping[str, Any],
+        headers: Iterable[Any],
+        timestamp: int | None,
+        partition: int | None,
+        partitioner: str,
+    ) -> int:
+        """Append one record for each value; returns the offset of the first. `key`, `values`: see `chronik.testing.records`."""
+        of = self._clusters[cluster]
+        (encoded_key,) = _encoded(of, f"{topic}-key", key)
+        pairs = [(name, _bytes(content)) for name, content in headers]
+        if timestamp is None:
+            timestamp = time.time_ns() // 1_000_000
+        records = [Record(0, timestamp, encoded_key, value, pairs) for value in _encoded(of, f"{topic}-value", values)]
+        if partition is None:
+            partition = Topics(of).partition_of(topic, encoded_key, partitioner)
+        return Topics(of).produce(topic, partition, records)
 
     def committed(self, cluster: int, group: str, topic: str) -> list[list[int]]:
         """Committed offsets of a consumer group, each [partition, offset]."""
@@ -197,6 +228,15 @@ class Helper:
     def lag(self, cluster: int, group: str) -> int | None:
         return group_lag(self._clusters[cluster], group)
 
+    def assignment(self, cluster: int, group: str) -> dict[str, Any]:
+        return group_assignment(self._clusters[cluster], group)
+
+    def access(self, cluster: int, user: str | None) -> dict[str, Any]:
+        return client_access(self._clusters[cluster], user)
+
+    def add_acls(self, cluster: int, user: str, operations: list[str], resources: Mapping[str, str], prefix: bool, allow: bool) -> None:
+        add_acls(self._clusters[cluster], user, operations, resources, prefix, allow)
+
     def log(self, cluster: int, node: int) -> str:
         return self._node(cluster, node, None).log.read_text("utf-8", errors="replace")
 
@@ -207,6 +247,14 @@ def _text(data: bytes | None) -> str | None:
 
 def _bytes(text: str | None) -> bytes | None:
     return None if text is None else b64decode(text)
+
+
+def _encoded(cluster: Cluster, subject: str, data: Mapping[str, Any]) -> list[bytes | None]:
+    if data["schema"] is None:
+        return [_bytes(item) for item in data["items"]]
+    from cli.testing import schemas  # slow to import
+
+    return schemas.encode(cluster, subject, data["schema"], data["items"])
 
 
 def _key_of(api: str) -> int:
@@ -287,5 +335,7 @@ def _answer_all(parent: int, helper: Helper) -> None:
                 answer = {"result": calls[request["call"]](**request["with"])}
             except (ClusterError, ConfigError, OSError) as error:
                 answer = {"error": str(error), "unknown_topic": isinstance(error, UnknownTopicError)}
+            except Exception:  # noqa: BLE001 - a wrong argument must not end the clusters of other tests
+                answer = {"error": f"{request['call']} has failed; are its arguments right?\n{traceback.format_exc(-3)}", "unknown_topic": False}
             _send({"id": request["id"], **answer})
             helper.tidy()

@@ -26,6 +26,7 @@ from cli.config import load
 from cli.exits import Exit
 from cli.start import run
 from cli.testing.faults import Fault, RequestFaults
+from cli.testing.own_port import OwnPort
 from wal.logs.store import WalStore
 from wal.tools.faults import ENVIRONMENT as DISK_FAULTS
 
@@ -89,12 +90,19 @@ async def _run_node(commands: Commands, config: NodeConfig, on_ready: Any, serve
         on_ready()
         commands.ready()
 
-    def add_registry(node: Node) -> None:
+    def open_ports(node: Node) -> None:
         gateway = Gateway(lambda: node.diagnostics.gateway)
-        serve_registry(gateway, socket.create_server((config.admin.host, config.admin.registry_port)), node.view, config.admin)
-        serve_rest_proxy(gateway, socket.create_server((config.admin.host, config.admin.rest_proxy_port)), node.view, config.admin)
+        serve_registry(gateway, _listen(config.services_host, config.admin.registry_port), node.view, config.admin)
+        serve_rest_proxy(gateway, _listen(config.services_host, config.admin.rest_proxy_port), node.view, config.admin)
         node.base.schemas.ask = gateway.judge
         running.push_async_callback(gateway.stop)
+        running.push_async_callback(OwnPort(config.admin, node.diagnostics.gateway).stop)
 
     async with AsyncExitStack() as running:
-        return await run_node(config, ready, None, on_budget, commands.listening, add_registry)
+        return await run_node(config, ready, None, on_budget, commands.listening, open_ports)
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    if ":" in host:
+        return socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=socket.has_dualstack_ipv6())
+    return socket.create_server((host, port))

@@ -1,71 +1,51 @@
-"""Creates topics, and writes and reads records and committed offsets of a test cluster, by Kafka requests to its nodes."""
+"""Creates and deletes topics, and writes and reads records and committed offsets of a test cluster, by Kafka requests to its nodes."""
 
 from __future__ import annotations
 
-import time
+import zlib
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import TypeVar
 
-from chronik._kafka.client import errors, groups, topics
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client import groups, topics
 from chronik._kafka.client.consumer import Reader
-from chronik._kafka.client.errors import RefusedError, UnreachableError, check, code_name
+from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.producer import murmur2
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import metadata, produce
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from cli.testing.attempts import Attempt, retry, wait_for_all_nodes
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
-from cli.testing.kafka_client import KafkaClient
 
-SECONDS = 10.0
-PAUSE_S = 0.01
-RETRIABLE = errors.RETRIABLE - {ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND} | {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-"""A leader may not know a new topic yet. Records are written without a producer id, so an appended batch is never sent again."""
-
-Result = TypeVar("Result")
+KEY_HASHES: Mapping[str, Callable[[bytes], int]] = {"murmur2": lambda key: murmur2(key) & 0x7FFFFFFF, "crc32": zlib.crc32}
+"""By partitioner: that of Kafka's Java client, and librdkafka's default."""
 
 
-class _Attempt(Client):
-    """A client that never waits for a paused node, and leaves retries to `Topics`."""
+def _describe(client: Attempt, name: str, create: bool = False) -> metadata.MetadataResponseTopic:
+    request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name=name)], allow_auto_topic_creation=create)
+    return client.any().send(request, metadata.MetadataResponse, 12).topics[0]
 
-    timeout_ms = 5_000
 
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__([("node", node.node_id) for node in cluster.running()], SECONDS)
-        self._cluster = cluster
-        if not self._servers:
-            raise ClusterError("no node of the cluster is running; start one with restart() or resume()")
+def _existing(client: Attempt, name: str, create: bool = False) -> metadata.MetadataResponseTopic:
+    topic = _describe(client, name, create)
+    if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+        raise UnknownTopicError(f"there is no topic {name!r}; create it with create_topic({name!r})")
+    check(topic.error_code, f"topic {name!r}")
+    return topic
 
-    def node(self, node_id: int) -> Node:
-        node = self._cluster.nodes[node_id]
-        if node.paused or not node.running:
-            raise ConnectionError(f"node {node_id}, which is down or paused, is still the leader")
-        return node
 
-    def _address(self, node_id: int, host: str, port: int) -> tuple[str, int]:
-        return "node", node_id
+def _leaders(client: Attempt, name: str, create: bool = False) -> dict[int, int]:
+    """The leader of each partition."""
+    partitions = _existing(client, name, create).partitions
+    for partition in partitions:
+        check(partition.error_code, f"topic {name!r}")
+    return {partition.partition_index: partition.leader_id for partition in partitions}
 
-    def _open(self, address: tuple[str, int]) -> Connection:
-        return KafkaClient(self.node(address[1]).kafka_port)
 
-    def controller(self) -> Connection:
-        return self.any()
-
-    def retry(self, attempt: Callable[[], Result], repeatable: bool = True) -> Result:
-        return attempt()
-
-    def leaders(self, name: str, create: bool = False, node_id: int | None = None) -> dict[int, int]:
-        """Return the leader of each partition. A node that is named may still learn of the topic."""
-        request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name=name)], allow_auto_topic_creation=create)
-        connection = self.any() if node_id is None else self._connect(("node", node_id))
-        topic = connection.send(request, metadata.MetadataResponse, 9).topics[0]
-        if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and node_id is None:
-            raise UnknownTopicError(f"there is no topic {name!r}; create it with create_topic({name!r})")
-        for code in (topic.error_code, *(partition.error_code for partition in topic.partitions)):
-            check(code, f"topic {name!r}")
-        return {partition.partition_index: partition.leader_id for partition in topic.partitions}
+def _leader(client: Attempt, name: str, partition: int, create: bool = False) -> Node:
+    leaders = _leaders(client, name, create)
+    if partition not in leaders:
+        raise ClusterError(f"topic {name!r} has no partition {partition}")
+    return client.node(leaders[partition])
 
 
 class Topics:
@@ -74,59 +54,62 @@ class Topics:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    def _retry(self, what: str, attempt: Callable[[_Attempt], Result]) -> Result:
-        """Repeat `attempt` after temporary errors and return its result. Raises ClusterError."""
-        end = time.monotonic() + SECONDS
-        while True:
+    def _change(self, what: str, request: Callable[[Attempt], object], already_made: ErrorCode) -> None:
+        """Make a change. `already_made`: the error that a repetition gets if an earlier attempt has succeeded."""
+        attempts = 0
+
+        def attempt(client: Attempt) -> None:
+            nonlocal attempts
+            client.any()  # an attempt that reaches no node does not count
+            attempts += 1
             try:
-                with _Attempt(self._cluster) as client:
-                    return attempt(client)
-            except (RefusedError, UnreachableError, OSError) as error:
-                if isinstance(error, RefusedError) and error.code not in RETRIABLE:
-                    raise ClusterError(f"{what}: {error.message or code_name(error.code)}") from error
-                if time.monotonic() > end:
-                    raise ClusterError(f"{what}: gave up after {SECONDS:.0f} s: {error}") from error
-            time.sleep(PAUSE_S)
+                request(client)
+            except RefusedError as error:
+                if attempts == 1 or error.code != already_made:
+                    raise
+
+        retry(self._cluster, what, attempt)
 
     def create(self, name: str, partitions: int, replication_factor: int, config: Mapping[str, str]) -> None:
         """Create a topic; returns when every running node knows the leaders of its partitions."""
-        tried = False
 
-        def attempt(client: Client) -> None:
-            nonlocal tried
-            client.any()  # an attempt that reaches no node does not count
-            again, tried = tried, True
-            try:
-                topics.create(client, name, partitions, replication_factor, config)
-            except RefusedError as error:
-                if not (again and error.code == ErrorCode.TOPIC_ALREADY_EXISTS):  # an earlier attempt may have created it
-                    raise
+        def has_leaders(client: Attempt) -> bool:
+            topic = _describe(client, name)
+            return not topic.error_code and not any(partition.error_code for partition in topic.partitions)
 
-        self._retry(f"topic {name!r} was not created", attempt)
-        for node in self._cluster.running():
-            self._retry(f"node {node.node_id} does not know topic {name!r}", partial(_Attempt.leaders, name=name, node_id=node.node_id))
+        what = f"topic {name!r} was not created"
+        self._change(what, lambda client: topics.create(client, name, partitions, replication_factor, config), ErrorCode.TOPIC_ALREADY_EXISTS)
+        wait_for_all_nodes(self._cluster, f"topic {name!r}", has_leaders)
 
-    def leader(self, name: str, partition: int, create: bool = False) -> Node:
-        """The node that leads a partition. `create`: create a missing topic, unless auto.create.topics.enable is false."""
+    def delete(self, name: str) -> None:
+        """Delete a topic; returns when no running node has it. A client may have created a new one of that name by then."""
+        what = f"topic {name!r} was not deleted"
+        topic_id = retry(self._cluster, what, lambda client: _existing(client, name)).topic_id
+        self._change(what, lambda client: topics.delete(client, [name]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        wait_for_all_nodes(self._cluster, f"the deletion of topic {name!r}", lambda client: _describe(client, name).topic_id != topic_id)
 
-        def attempt(client: _Attempt) -> Node:
-            if partition not in (found := client.leaders(name, create)):
-                raise ClusterError(f"topic {name!r} has no partition {partition}")
-            return client.node(found[partition])
-
-        return self._retry(f"leader of {name}-{partition}", attempt)
+    def leader(self, name: str, partition: int) -> Node:
+        """The node that leads a partition."""
+        return retry(self._cluster, f"leader of {name}-{partition}", lambda client: _leader(client, name, partition))
 
     def records(self, name: str, partition: int | None) -> list[tuple[int, Record]]:
         """Committed records as (partition, record), by partition and offset, without records of open and aborted transactions."""
 
-        def attempt(client: _Attempt) -> list[tuple[int, Record]]:
-            found = client.leaders(name)
+        def attempt(client: Attempt) -> list[tuple[int, Record]]:
+            found = _leaders(client, name)
             if partition is not None and partition not in found:
                 raise ClusterError(f"topic {name!r} has no partition {partition}; it has {len(found)}")
             reader = Reader(client, name, list(found) if partition is None else [partition])
             return sorted((one for some in reader.read(reader.first, follow=False) for one in some), key=lambda one: one[0])
 
-        return self._retry(f"records of {name!r}", attempt)
+        return retry(self._cluster, f"records of {name!r}", attempt)
+
+    def partition_of(self, name: str, key: bytes | None, partitioner: str) -> int:
+        """The partition of a key; 0 without one. Creates a missing topic."""
+        if key is None:
+            return 0
+        topic = retry(self._cluster, f"produce to {name}", lambda client: _existing(client, name, create=True))
+        return KEY_HASHES[partitioner](key) % len(topic.partitions)
 
     def produce(self, name: str, partition: int, records: Sequence[Record]) -> int:
         """Append `records` and return the offset of the first. Creates a missing topic, as an ordinary producer does.
@@ -138,24 +121,24 @@ class Topics:
             acks=-1, timeout_ms=5_000, topic_data=[produce.TopicProduceData(name=name, partition_data=[data])], transactional_id=None
         )
 
-        def attempt(_: Client) -> int:
-            with KafkaClient(self.leader(name, partition, create=True).kafka_port) as client:
-                try:
-                    answer = client.send(request, produce.ProduceResponse, 9).responses[0].partition_responses[0]
-                except OSError as error:
-                    raise ClusterError(f"produce to {name}-{partition}: {error}; the records may have been written") from error
+        def attempt(client: Attempt) -> int:
+            connection = client.to(_leader(client, name, partition, create=True))
+            try:
+                answer = connection.send(request, produce.ProduceResponse, 9).responses[0].partition_responses[0]
+            except OSError as error:
+                raise ClusterError(f"produce to {name}-{partition}: {error}; the records may have been written") from error
             if answer.error_code == ErrorCode.REQUEST_TIMED_OUT:
                 raise ClusterError(f"produce to {name}-{partition}: not acknowledged in 5 s; the records may have been written")
             check(answer.error_code, f"produce to {name}-{partition}", answer.error_message)
             return answer.base_offset
 
-        return self._retry(f"produce to {name}-{partition}", attempt)
+        return retry(self._cluster, f"produce to {name}-{partition}", attempt)
 
     def committed(self, group: str, name: str) -> dict[int, int]:
         """Committed offsets of a consumer group by partition, without partitions that have none."""
 
-        def attempt(client: _Attempt) -> dict[int, int]:
-            found = groups.committed(client, group, [(name, number) for number in client.leaders(name)], stable=True)
+        def attempt(client: Attempt) -> dict[int, int]:
+            found = groups.committed(client, group, [(name, number) for number in _leaders(client, name)], stable=True)
             return {number: offset for (_, number), offset in found.items()}
 
-        return self._retry(f"offsets of group {group!r}", attempt)
+        return retry(self._cluster, f"offsets of group {group!r}", attempt)
