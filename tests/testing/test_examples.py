@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.ports import free_base
+
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "guides" / "testing.md").read_text()
 EXAMPLES = dict(re.findall(r"```python\n# (test_\w+\.py)\n(.*?)```", PAGE, re.DOTALL))
@@ -56,9 +58,9 @@ def run_pytest(project: Path, installed: Path, *arguments: str, status: int = 0)
 
 
 def test_the_documented_examples_run(project: Path, installed: Path) -> None:
-    assert len(EXAMPLES) == PAGE.count("```python") == 7
+    assert len(EXAMPLES) == PAGE.count("```python") == 10
     for name, text in EXAMPLES.items():
-        (project / name).write_text(text)
+        (project / name).write_text(text.replace("29092", str(free_base([0]))))
     tests = sum(len(re.findall(r"^(?:async )?def test_", text, re.MULTILINE)) for text in EXAMPLES.values())
     assert f"{tests + 1} passed" in run_pytest(project, installed)
 
@@ -84,6 +86,26 @@ def test_a_project_without_brokers_does_not_start_the_helper(project: Path, inst
         "import sys\n\n\ndef test_own(kafka):\n    assert kafka == 'mine' and 'chronik.testing' not in sys.modules\n"
     )
     run_pytest(project, installed, "test_own.py")
+
+
+def test_marks_add_up_and_are_refused_for_a_shared_broker(project: Path, installed: Path) -> None:
+    test = """
+import pytest
+
+pytestmark = pytest.mark.chronik(users={"module": "secret"}, tls=True)
+
+
+@pytest.mark.chronik(users={"test": "secret"})
+def test_own(kafka):
+    assert kafka.confluent_config()["sasl.username"] == "test" and kafka.ca_file
+
+
+def test_shared(shared_kafka):
+    pass
+"""
+    (project / "test_marks.py").write_text(test)
+    shown = run_pytest(project, installed, "--strict-markers", "test_marks.py", status=1)
+    assert "1 passed, 1 error" in shown and "the mark chronik cannot change shared_kafka" in shown
 
 
 def test_xdist_workers_have_separate_brokers(project: Path, installed: Path) -> None:
