@@ -21,8 +21,8 @@ from chronik import _processes as processes
 
 STOP_S = 10.0
 __tracebackhide__ = True  # as in `cluster`
-_HIDDEN = ("COV_CORE_", "COVERAGE_", "PYTHONDONTWRITEBYTECODE")
-"""Variables to hide from the helper: they would add the broker's code to the user's coverage, or prevent cached bytecode."""
+_HIDDEN = ("COV_CORE_", "COVERAGE_", "PYTHONDONTWRITEBYTECODE", "PYTHONWARNINGS", "PYTHONDEVMODE")
+"""Variables to hide from the helper: they would add the broker's code to the user's coverage and checks of warnings, or prevent cached bytecode."""
 
 
 class ClusterError(Exception):
@@ -41,6 +41,7 @@ class Helper:
         self._errors: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the helper
         self._received = bytearray()
         self._last_id = 0
+        self._interrupted = False
         self._directory = ""
         self._process = processes.start(
             [*chronik.program(), "testing"],
@@ -56,23 +57,31 @@ class Helper:
     def call(self, name: str, /, **arguments: Any) -> Any:
         """Send a request and return its result (see `cli/testing/helper.py`). Raises ClusterError."""
         with self._lock:
-            self._last_id += 1
             try:
-                self._requests.write(json.dumps({"id": self._last_id, "call": name, "with": arguments}).encode() + b"\n")
-                self._requests.flush()
-                while True:
-                    answer = self._line()
-                    if "directory" in answer:
-                        self._directory = answer["directory"]
-                    elif answer["id"] == self._last_id:  # skip responses of calls that Ctrl-C or a time limit has interrupted
-                        break
+                if self._interrupted:  # by Ctrl-C or a time limit: end its request, and skip its response, which may block the helper
+                    self._requests.write(b"\n")
+                    self._exchange("ping", {})
+                self._interrupted = True
+                answer = self._exchange(name, arguments)
+                self._interrupted = False
             except OSError as error:
                 raise self._ended() from error
         if "error" in answer:
             raise (UnknownTopicError if answer["unknown_topic"] else ClusterError)(answer["error"])
         return answer["result"]
 
+    def _exchange(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        self._last_id += 1
+        self._requests.write(json.dumps({"id": self._last_id, "call": name, "with": arguments}).encode() + b"\n")
+        self._requests.flush()
+        while True:
+            answer = self._line()
+            self._directory = answer.get("directory", self._directory)
+            if answer.get("id") == self._last_id:
+                return answer
+
     def _line(self) -> dict[str, Any]:
+        """The next message; empty for a blank line, or one of which an interruption has lost a part."""
         searched = 0
         while self._received.find(b"\n", searched) < 0:
             searched = len(self._received)
@@ -81,7 +90,10 @@ class Helper:
                 raise ConnectionResetError("the helper closed the connection")
             self._received += data
         line, _, self._received = self._received.partition(b"\n")
-        found: dict[str, Any] = json.loads(line)
+        try:
+            found: dict[str, Any] = json.loads(line)
+        except ValueError:
+            return {}
         return found
 
     def _ended(self) -> ClusterError:

@@ -105,6 +105,9 @@ class Helper:
         if self._single_starts > 1 and self._spare is None:
             self._spare = self._fork(Options())
 
+    def ping(self) -> None:
+        """Its response shows that all earlier requests are done."""
+
     def remove_all(self) -> None:
         for cluster in (*self._clusters.values(), *self._stopped, *([self._spare] if self._spare is not None else [])):
             cluster.remove()
@@ -309,7 +312,7 @@ def _end(*_: object) -> NoReturn:
 
 def _send(message: Mapping[str, Any]) -> None:
     try:
-        print(json.dumps(message), flush=True)
+        print("\n" + json.dumps(message), flush=True)  # an interrupted reader may have lost the end of the last line
     except OSError as error:
         raise BrokenPipeError from error  # Windows has other errors for it
 
@@ -330,7 +333,10 @@ def _answer_all(parent: int, helper: Helper) -> None:
             continue
         *lines, received = received.split(b"\n")
         for line in lines:
-            request = json.loads(line)
+            try:
+                request = json.loads(line)
+            except ValueError:
+                continue  # the test process was interrupted while it sent this
             try:
                 answer = {"result": calls[request["call"]](**request["with"])}
             except (ClusterError, ConfigError, OSError) as error:
