@@ -31,6 +31,7 @@ from admin_api.mirrors import mirror_routes
 from admin_api.remote import remote_routes
 from admin_api.rules import OPEN, PROBE, READ, needs
 from admin_api.tasks import task_routes
+from admin_api.topic_restore import topic_restore_routes
 from admin_api.topics import topic_routes
 from admin_api.upgrade import upgrade_routes
 from admin_api.users import user_routes
@@ -67,6 +68,7 @@ def create_app(
     app.include_router(upgrade_routes(operations))
     app.include_router(remote_routes(operations))
     app.include_router(backup_routes(operations))
+    app.include_router(topic_restore_routes(operations))
     app.include_router(login_routes(view))
     app.include_router(worker_routes(view, config))
     app.include_router(page_routes())

@@ -86,6 +86,14 @@ class RemoteStorage(Protocol):
     async def back_up(self, timeout_ms: int) -> Json: ...
 
 
+class TopicRestore(Protocol):
+    """`broker.node.administration.topic_restore` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+
+    async def topics(self, at_ms: int) -> Json: ...
+
+    async def start(self, topic: str, name: str | None, at_ms: int | None, bytes_per_second: int, allow_stale: bool) -> Json: ...
+
+
 class ClusterOperations(Protocol):
     """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
 
@@ -100,6 +108,9 @@ class ClusterOperations(Protocol):
 
     @property
     def remote(self) -> RemoteStorage: ...
+
+    @property
+    def restores(self) -> TopicRestore: ...
 
     @property
     def upgrade(self) -> ClusterUpgrade: ...

@@ -156,6 +156,9 @@ class _Draft:
             return
         earlier = parse_pause(self._for_all.get(RETENTION_PAUSE))
         self._for_all[RETENTION_PAUSE] = earlier.followed_by(pause).text()
+        for configs in self._topic_configs.values():
+            if RETENTION_PAUSE in configs:  # that of a restored topic hides the cluster's
+                configs[RETENTION_PAUSE] = parse_pause(configs[RETENTION_PAUSE]).followed_by(pause).text()
         remedy = f"kraft-ctl config unset broker all {RETENTION_PAUSE}"
         self.lines.append(f"The time since the backup does not count towards retention. To delete what has expired since: {remedy}")
 

@@ -13,6 +13,7 @@ from broker.backup.archive import BackupError, Chain
 from broker.backup.saving import Cut, Overtaken, Saver, Upkeep
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.transactions.service import TransactionService
+from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
 from broker.remote.pins import Pins
@@ -145,6 +146,8 @@ class Source:
         for group, partition in list(self._partitions.items()):
             if step_of(partition.topic) != step or not partition.leadership()[1]:
                 continue
+            if partition.config.restoring and partition.copy_state.phase != PROMOTED:
+                continue  # if its restore ends during this cut, the cut is repeated
             cut = cuts[group] = Cut.of(partition)
             response.ends[group] = (cut.term, cut.index)
             if len(response.ends) % CUTS_PER_TURN == 0:

@@ -54,7 +54,9 @@ def _build(services: Services, request: Request, body: DescribeTopicPartitionsRe
     for name in names:
         yield 1
         topic = services.topic(name)
-        if not body.topics and (topic is None or (rights is not None and not rights.may(Operation.DESCRIBE, Resource.TOPIC, name))):
+        if not body.topics and (
+            topic is None or topic.restoring or (rights is not None and not rights.may(Operation.DESCRIBE, Resource.TOPIC, name))
+        ):
             continue
         if limit == 0 or len(response.topics) == TOPICS_MAX:
             response.next_cursor = Cursor(topic_name=name, partition_index=0)
@@ -66,6 +68,9 @@ def _build(services: Services, request: Request, body: DescribeTopicPartitionsRe
         if topic is None:
             code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_topic_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
             response.topics.append(DescribeTopicPartitionsResponseTopic(error_code=code, name=name, topic_id=ZERO_ID))
+            continue
+        if topic.restoring:
+            response.topics.append(DescribeTopicPartitionsResponseTopic(error_code=ErrorCode.LEADER_NOT_AVAILABLE, name=name, topic_id=ZERO_ID))
             continue
         first = cursor.partition_index if cursor is not None and name == cursor.topic_name else 0
         page = topic.partitions[first : first + limit]

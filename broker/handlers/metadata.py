@@ -170,7 +170,7 @@ class MetadataHandler:
     def _chosen(self, version: int, body: MetadataRequest) -> Iterable[TopicImage]:
         """The topics in the response."""
         if _asks_for_all(version, body):
-            return (topic for topic in self._services.broker.image.topics.values() if topic.name != META_TOPIC)
+            return (topic for topic in self._services.broker.image.topics.values() if topic.name != META_TOPIC and not topic.restoring)
         asked = (self._services.topic(one.topic_id if one.name is None else one.name) for one in _distinct(body.topics or ()))
         return (topic for topic in asked if topic is not None)
 
@@ -253,7 +253,7 @@ class MetadataHandler:
                 code = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                 return _Refused(code if is_topic_name(asked.name) else ErrorCode.INVALID_TOPIC_EXCEPTION, asked.name, ZERO_ID)
         if rights is None or _may_see(rights, topic):
-            return topic
+            return _Refused(ErrorCode.LEADER_NOT_AVAILABLE, topic.name, topic.topic_id) if topic.restoring else topic
         code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
         return _Refused(code, asked.name, asked.topic_id if asked.name is None else ZERO_ID)
 

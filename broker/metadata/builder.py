@@ -66,7 +66,16 @@ def broker_record(broker: BrokerImage) -> r.BrokerRegistered:
 
 def task_record(task: TaskImage) -> r.TaskStarted:
     return r.TaskStarted(
-        task.task_id, task.kind, task.what, task.started_ms, task.at_a_time, task.node_id, task.moves, task.restarts, task.bytes_per_second
+        task.task_id,
+        task.kind,
+        task.what,
+        task.started_ms,
+        task.at_a_time,
+        task.node_id,
+        task.moves,
+        task.restarts,
+        task.bytes_per_second,
+        task.restoration,
     )
 
 
@@ -294,15 +303,24 @@ class ImageBuilder:
             record.moves,
             record.restarts,
             bytes_per_second=record.bytes_per_second,
+            restoration=record.restoration,
         )
+        self._mark_restoring(record.restoration, True)
+
+    def _mark_restoring(self, restoration: r.Restoration | None, restoring: bool) -> None:
+        """The topic may have been deleted before its task ends."""
+        if restoration is not None and restoration.topic_id in self._state["topics_by_id"]:
+            self._put_topic(replace(self._state["topics_by_id"][restoration.topic_id], restoring=restoring))
 
     def _task_ended(self, record: r.TaskEnded) -> None:
         tasks: dict[int, TaskImage] = self._writable("tasks")
         check(record.task_id in tasks, f"record of __meta for a task that does not exist: {record}")
+        self._mark_restoring(tasks[record.task_id].restoration, False)
         tasks[record.task_id] = replace(
             tasks[record.task_id],
             moves=(),
             restarts=(),
+            restoration=None,
             state=record.state,
             ended_ms=record.ended_ms,
             done=record.done,

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from broker.metadata.mirrors import Mirror, TopicOrigin
-from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove, PrefixClaimed
+from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove, PrefixClaimed, Restoration
 from broker.security.acls import Acls
 from broker.security.delegation import DelegationToken
 from chronik._kafka.security.credentials import Credential
@@ -73,6 +73,7 @@ class TopicImage:
     internal: bool = False
     origin: TopicOrigin | None = None  # of a mirror's copy
     first_epoch: int = 0  # the lowest leader epoch of its partitions
+    restoring: bool = False  # a running task fills it from a backup
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +112,7 @@ class TaskImage:
     total: int = 0
     message: str = ""
     bytes_per_second: int = 0  # that moves may copy from and to each node, 0 = no limit
+    restoration: Restoration | None = None  # None after the end
 
 
 @dataclass(frozen=True, slots=True)

@@ -207,11 +207,26 @@ class PartitionMove(msgspec.Struct, frozen=True, array_like=True):
     replicas: tuple[int, ...]
 
 
+class Restoration(msgspec.Struct, frozen=True):
+    """The topic `topic_id` is filled with the topic `source_id` of the backup with `number` and `time_ms`.
+
+    `offsets`: how many its partitions have together. `remarks`: what the operator must know about the result.
+    """
+
+    topic_id: bytes
+    source_id: bytes
+    number: int
+    time_ms: int
+    offsets: int
+    remarks: str = ""
+
+
 class TaskStarted(RecordBase, frozen=True, omit_defaults=True):
     """Long work, which the leader of `__meta` carries out. `metadata.tasks` describes the kinds. A second one for the same task changes its limits.
 
     `what`: description for people. `restarts`: (broker id, its incarnation before) in order. `started_ms`, and `ended_ms` of TaskEnded: wall-clock
-    time. `bytes_per_second`: what its moves may copy from and to each node, 0 = no limit.
+    time. `bytes_per_second`: what its moves may copy from and to each node, 0 = no limit. `restoration`: its topic is closed to clients until
+    the task ends.
     """
 
     task_id: int
@@ -223,6 +238,7 @@ class TaskStarted(RecordBase, frozen=True, omit_defaults=True):
     moves: tuple[PartitionMove, ...] = ()
     restarts: tuple[tuple[int, int], ...] = ()
     bytes_per_second: int = 0
+    restoration: Restoration | None = None
 
 
 class TaskEnded(RecordBase, frozen=True, omit_defaults=True):

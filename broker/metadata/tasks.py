@@ -7,6 +7,7 @@
 | decommission | the same for everything on a node, then remove the node |
 | replace | rebuild the replicas of a node that stays away on others (`metadata.replacement`); the node remains a member |
 | restart | restart nodes one after the other |
+| restore | fill a new topic from a backup (`metadata.restores`); it runs beside other tasks, and its progress is in the topic's logs |
 
 Progress follows from the metadata image, so every node shows the same, and a new leader continues where the old one stopped. Pure.
 """
@@ -25,6 +26,7 @@ from broker.settings.definition import LONG_MAX
 from wal.entry import GroupId
 
 REASSIGN, REBALANCE, DECOMMISSION, REPLACE, RESTART = "reassign", "rebalance", "decommission", "replace", "restart"
+RESTORE = "restore"
 RUNNING, DONE, FAILED, CANCELLED = "running", "done", "failed", "cancelled"
 AT_A_TIME = 10
 AT_A_TIME_MAX = 1_000
@@ -53,7 +55,8 @@ def step_of(image: MetadataImage, move: PartitionMove) -> Step:
 
 
 def running_task(image: MetadataImage) -> TaskImage | None:
-    return next((task for task in image.tasks.values() if task.state == RUNNING), None)
+    """The one task that moves partitions or restarts nodes."""
+    return next((task for task in image.tasks.values() if task.state == RUNNING and task.kind != RESTORE), None)
 
 
 def drained_node(image: MetadataImage) -> int | None:
@@ -87,9 +90,11 @@ class Progress(NamedTuple):
 
 
 def progress_of(image: MetadataImage, task: TaskImage) -> Progress:
-    unit = "nodes" if task.kind == RESTART else "partitions"
+    unit = {RESTART: "nodes", RESTORE: "offsets"}.get(task.kind, "partitions")
     if task.state != RUNNING:
         return Progress(task.done, task.total, unit)
+    if task.restoration is not None:
+        return Progress(0, task.restoration.offsets, unit)
     if task.kind == RESTART:
         return Progress(len(task.restarts) - len(not_restarted(image, task)), len(task.restarts), unit)
     return Progress(sum(step_of(image, move) is Step.DONE for move in task.moves), len(task.moves), unit)

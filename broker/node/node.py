@@ -199,6 +199,11 @@ class Node:
             "tasks": self._movement.tasks,
             "mirrors": self._operations.mirrors.listed,
             "remote": self._operations.remote.status,
+            "backups": self._operations.remote.backups,
+            "saved_topics": self._operations.restores.topics,
+            "restore_topic": self._operations.restores.start,
+            "restores": self._movement.restores,
+            "cancel_task": self._movement.cancel_task,
             "raft": self._operations.raft_state,
             "history": lambda: list(self._history.points),
         }

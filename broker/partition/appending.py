@@ -57,6 +57,7 @@ _UNKNOWN: Final = AppendResult(
 _EARLIER_MISSING: Final = AppendResult(
     ErrorCode.NOT_LEADER_OR_FOLLOWER, message="an earlier batch of the producer was just refused; nothing was appended, retry both batches"
 )
+_RESTORING: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="the topic is being restored from a backup")
 _DISK_FULL: Final = AppendResult(ErrorCode.KAFKA_STORAGE_ERROR, message="the disk is full; nothing was appended, retry when there is free space")
 _TOO_FEW_REPLICAS: Final = AppendResult(
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, message="the records are committed, but fewer replicas than min.insync.replicas have them"
@@ -251,7 +252,7 @@ class Appender:
 
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None:
         """Append a marker that ends a transaction. An existing marker is not appended again; the request waits until it is committed."""
-        if self.config.mirror and self.copy_state.phase != PROMOTED and self.leading and self.group.lease_valid():
+        if self.config.is_copy and self.copy_state.phase != PROMOTED and self.leading and self.group.lease_valid():
             done(AppendResult(ErrorCode.NONE))  # the transaction's records were refused, and a marker would take an offset of the source
             return
         records = memoryview(marker_batch(marker, self._context.wall_time_ms()))
@@ -292,6 +293,8 @@ class Appender:
         group = self.group
         if not (self.leading and group.serving):
             return NOT_LEADER
+        if self.config.restoring and not (marker and self.copy_state.phase == PROMOTED):
+            return _RESTORING
         if (self.config.closed or self.copy_state.closings & 1) and not marker:
             return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "kraft-ctl mirror revert has closed the topic; write to the source"))
         if self.config.mirror and self.copy_state.phase != PROMOTED:
@@ -478,7 +481,7 @@ class Appender:
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """Delete the records below `offset` (-1: below the high watermark). Calls `done(error, log start offset)` when this is committed and
         applied."""
-        if not (self.leading and self.group.serving):
+        if not (self.leading and self.group.serving) or self.config.restoring:
             done(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)
             return
         if self.config.closed or self.copy_state.closed or (self.config.mirror and self.copy_state.phase != PROMOTED):

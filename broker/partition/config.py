@@ -57,12 +57,18 @@ class TopicConfig:
     mirror: str = ""
     schemas: SchemaRules | None = None
     closed: bool = False  # by the revert of a mirror
+    restoring: bool = False  # from a backup; clients can neither read nor write
     tiered: bool = False
     uploads_paused: bool = False
     delete_on_disable: bool = False
     local_retention_ms: int = -2  # negative: as long as the records exist
     local_retention_bytes: int = -2
     pause: Pause = NO_PAUSE
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether a mirror or a restore fills the topic."""
+        return bool(self.mirror) or self.restoring
 
     @staticmethod
     def parse(configs: Mapping[str, str], defaults: Mapping[str, object] | None = None, file_bytes_max: int = _INT_MAX) -> TopicConfig:

@@ -1,4 +1,4 @@
-"""Replicated state of a partition that a mirror fills. A command in the partition's log replaces it as a whole."""
+"""Replicated state of a partition that a mirror or a restore fills. A command in the partition's log replaces it as a whole."""
 
 from __future__ import annotations
 

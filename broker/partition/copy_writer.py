@@ -8,6 +8,7 @@ and holds back those after it. Nobody waits for the commit: a new leader continu
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Container
 from typing import NamedTuple
 
 import crc32c
@@ -89,9 +90,10 @@ class CopyWriter:
         """The source has no records below `offset`, and no batch that contains it."""
         self.append(Run(bytearray(), 0, 0, offset, offset, -1, False))
 
-    def promote(self, stable_offset: int) -> None:
+    def promote(self, stable_offset: int, committed: Container[int] = ()) -> None:
         """Take the next step of the promotion. Call it with the last stable offset, until the partition's own state is PROMOTED.
 
+        Open transactions are aborted, except those of the producers in `committed`.
         The seal comes first: the markers use up offsets, so no later leader may copy behind them, whatever its metadata says.
         """
         if self.closed:
@@ -100,12 +102,12 @@ class CopyWriter:
             self._set(CopyState(SEALED, sealed_offset=stable_offset))
         elif self.state.phase == self._appender.copy_state.phase == SEALED:
             for producer_id in self._producers.transactions.open:
-                self._abort(producer_id)
+                self._end_transaction(producer_id, producer_id in committed)
             self._set(CopyState(PROMOTED, sealed_offset=self.state.sealed_offset))
             self._appender.appended_ms = self._context.wall_time_ms()
 
-    def _abort(self, producer_id: int) -> None:
-        marker = Marker(producer_id, self._producers.applied[producer_id].epoch, 0, commit=False)
+    def _end_transaction(self, producer_id: int, commit: bool) -> None:
+        marker = Marker(producer_id, self._producers.applied[producer_id].epoch, 0, commit)
         records = memoryview(marker_batch(marker, self._context.wall_time_ms()))
         stamp(records, list(prepared_batches(records)), self.end_offset, self._term)
         self._push(_Piece(EntryKind.DATA, records, 1, 1))

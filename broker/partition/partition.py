@@ -216,8 +216,8 @@ class Partition:
         self._appender.propose_closing(closings)
 
     def copy_writer(self) -> CopyWriter | None:
-        """The writer of this term, if this replica leads a partition of a mirror."""
-        if self._copy_writer is None and self._appender.leading and self._appender.config.mirror:
+        """The writer of this term, if this replica leads a partition that a mirror or a restore fills."""
+        if self._copy_writer is None and self._appender.leading and self._appender.config.is_copy:
             self._copy_writer = CopyWriter(self._appender, self._commands, self._producers, self._context)
         return self._copy_writer
 

@@ -85,7 +85,8 @@ class Reader:
         group = self._appender.group
         if current_leader_epoch >= 0 and current_leader_epoch != group.term:
             return ErrorCode.FENCED_LEADER_EPOCH if current_leader_epoch < group.term else ErrorCode.UNKNOWN_LEADER_EPOCH
-        return ErrorCode.NONE if group.serving and group.lease_valid() else ErrorCode.NOT_LEADER_OR_FOLLOWER
+        serves = group.serving and group.lease_valid() and not self._appender.config.restoring
+        return ErrorCode.NONE if serves else ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     def _follower_error(self, offset: int, current_leader_epoch: int) -> ErrorCode:
         """Only errors that send clients back to the leader. After OFFSET_OUT_OF_RANGE some would reset their position; after UNKNOWN_LEADER_EPOCH
@@ -93,6 +94,8 @@ class Reader:
         group = self._appender.group
         if 0 <= current_leader_epoch < group.term:
             return ErrorCode.FENCED_LEADER_EPOCH
+        if self._appender.config.restoring:
+            return ErrorCode.NOT_LEADER_OR_FOLLOWER
         if current_leader_epoch <= group.term and group.follows_leader() and self._marks.local_start_offset <= offset <= group.log.next_offset:
             return ErrorCode.NONE
         return ErrorCode.NOT_LEADER_OR_FOLLOWER

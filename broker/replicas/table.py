@@ -58,6 +58,11 @@ LEASE_CHECK_MS = 10
 """The responses that give a new leader its lease travel on another connection than those that commit its first entry, and may be later."""
 
 
+def _configured_by(topic: TopicImage) -> tuple[object, ...]:
+    """All that the `TopicConfig` of a topic's partitions depends on."""
+    return topic.configs, topic.origin, topic.restoring
+
+
 class Replicas:
     """Implements `broker.partition.api.Partitions`.
 
@@ -149,7 +154,7 @@ class Replicas:
             if before is topic:
                 continue
             has_grown = before is not None and len(before.partitions) != len(topic.partitions)  # recovery may have opened the new ones already
-            if before is None or has_grown or before.configs != topic.configs or before.origin != topic.origin:
+            if before is None or has_grown or _configured_by(before) != _configured_by(topic):
                 self._configure(topic)
             if self._current:
                 self._incomplete[topic_id] = (0, self._incomplete.get(topic_id, (0, ""))[1])
@@ -300,6 +305,8 @@ class Replicas:
             if len(self._configs) >= CONFIGS_KEPT:
                 self._configs.clear()
             self._configs[key] = self.topic_config(topic.configs)
+        if topic.restoring:
+            return replace(self._configs[key], restoring=True)
         if topic.origin is not None and topic.origin.closed:
             return replace(self._configs[key], closed=True)
         return self._configs[key] if topic.origin is None else replace(self._configs[key], mirror=topic.origin.mirror)

@@ -5,7 +5,8 @@ Names, types, defaults and limits are Kafka's, except where `doc` says otherwise
 
 from __future__ import annotations
 
-from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
+from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Form, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
+from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
@@ -334,6 +335,16 @@ _DEFINITIONS = (
         None,
         ("unclean.leader.election.enable",),
         ceiling=NEVER_UNCLEAN,
+    ),
+    SettingDefinition(
+        RETENTION_PAUSE,
+        _T.STRING,
+        "",
+        "Not in Kafka: a span of time that does not count towards the age of records. The restore of a topic sets it.",
+        Form(f"|{PAUSE_FORM}", "empty, or FROM-UNTIL in milliseconds since 1970"),
+        synonyms=(RETENTION_PAUSE,),
+        acts=True,
+        internal=True,
     ),
 )
 

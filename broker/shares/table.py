@@ -33,7 +33,7 @@ class QueueTable:
 
     def led(self, partition: Partition | None) -> PartitionQueues:
         """Raises KafkaError unless this node may respond as the leader."""
-        if partition is None or not partition.leadership()[1]:
+        if partition is None or not partition.leadership()[1] or partition.config.restoring:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         writer = partition.shares.writer
         return writer if isinstance(writer, PartitionQueues) else PartitionQueues(partition, self._context, self._has_dead)

@@ -6,6 +6,7 @@ from typing import Any
 
 import typer
 
+from cli.ctl import backup_restore
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, Session, command
 from cli.ctl.output import table
 from cli.ctl.times import show_time
@@ -42,3 +43,6 @@ def now(session: Session) -> Answer:
     found = admin.post(PATH, {"timeout_ms": max(1, int(session.timeout_s * 1000))})
     lines = [f"Backup {found['number']} is complete up to {show_time(found['time_ms'])}."]
     return Answer(found, [*lines, found["note"]] if found["note"] else lines)
+
+
+backup_restore.add_to(app)

@@ -107,7 +107,7 @@ def wait(session: Session, task_id: Id) -> Answer:
 
 @command(app, "cancel", ADMIN_CHANGE)
 def cancel(session: Session, task_id: Id) -> Answer:
-    """Cancel a task. Moves that have begun are taken back; what has ended stays."""
+    """Cancel a task. Moves that have begun are taken back, and a half-restored topic is removed; what has ended stays."""
     task = session.admin().post(f"/admin/tasks/{task_id}/cancel", {})
     return Answer(task, [describe(task)])
 

@@ -14,7 +14,7 @@ from admin_api.answers import error
 from chronik._kafka.client.connection import UnsupportedApiError
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
 from chronik._kafka.records.reader import RecordError
-from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, topics
+from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, topics
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError
 
@@ -23,14 +23,14 @@ POLICY = (
     b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 )
 _HEADERS = [(b"content-security-policy", POLICY), (b"x-content-type-options", b"nosniff"), (b"cross-origin-resource-policy", b"same-origin")]
-_STATUS = {"unauthorized": 401, "forbidden": 403, "not_found": 404}
+_STATUS = {"unauthorized": 401, "forbidden": 403, "not_found": 404, "invalid_request": 400, "topic_exists": 409, "stale": 409, "not_running": 409}
 _EXPECTED = (Refused, RefusedError, UnreachableError, UnsupportedApiError, RegistryError, RecordError, ValueError, OSError)
 
 
 def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     app = FastAPI(openapi_url=None, redirect_slashes=False)
     app.state.node, app.state.registry = node, registry
-    for module in (cluster, brokers, topics, records, producing, groups, schemas, access):
+    for module in (cluster, brokers, topics, records, producing, groups, schemas, access, backups):
         app.include_router(module.routes, prefix="/console/api")
     app.mount("/console", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
     for kind in (*_EXPECTED, HTTPException, RequestValidationError, Exception):

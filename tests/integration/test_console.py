@@ -18,6 +18,7 @@ from chronik._kafka.client.consumer import Reader
 from chronik._kafka.client.producer import Producer
 from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
 from chronik._kafka.records.reader import Record
+from tests.integration.commands import ctl
 from tests.integration.console import MARKS, opened
 from tests.integration.support import wait_applied
 from tests.processes import ProcessCluster, wait_until
@@ -404,6 +405,44 @@ def test_the_bucket_shows_both_tiers_and_the_last_backup(browser, tmp_path):
         console.photograph("bucket")
         console.row("clicks").get_by_role("link").click()
         console.sees("First on disk")
+
+
+def test_a_topic_is_restored_from_a_backup(browser, tmp_path):
+    environment = {
+        "CHRONIK_REMOTE_URL": f"file://{tmp_path}/bucket",
+        "CHRONIK_REMOTE_BACKUP_INTERVAL": "1h",
+        "CHRONIK_AUDIT_FILE": f"{tmp_path}/audit",
+    }
+    with (
+        ProcessCluster(tmp_path, 1, environment) as cluster,
+        Client(parse_servers(cluster.bootstrap), 60) as client,
+        opened(browser, f"http://127.0.0.1:{cluster.nodes[1].admin}") as console,
+    ):
+        create(client, "orders", [b"right"])
+        create(client, "payments", [b"paid"])
+        ctl(cluster, "backup now --timeout 60")
+        write(client, "orders", [b"wrong"])
+        topics.delete(client, ["payments"])
+        ctl(cluster, "backup now --timeout 60")
+        console.open("backups")
+        earlier = console.row("on request").nth(1)
+        console.act("Restore a topic", {"Restore as": "orders"}, earlier, refused="overwrites nothing")
+        console.act("Restore a topic", {"Topic": "payments"}, earlier)
+        console.act("Restore a topic", {"Topic": "orders"}, earlier)
+        expect(console.row("restore payments from")).to_contain_text("done")
+        expect(console.row("restore orders as orders-restored")).to_contain_text("done")
+        assert [record.value for topic in ("orders-restored", "payments") for record in stored(client, topic)] == [b"right", b"paid"]
+
+        for _ in range(3):
+            write(client, "orders", [bytes(900_000)])
+        ctl(cluster, "backup now --timeout 60")
+        ctl(cluster, "backup restore orders --as slow --throttle 1 --no-wait")
+        expect(console.row("as slow")).to_contain_text("running")
+        console.photograph("backups")
+        console.act("Stop", within=console.row("as slow"))
+        console.sees("slow was removed again")
+        entries = [json.loads(line) for line in (tmp_path / "audit").read_text().splitlines()]
+        assert [one["result"] for one in entries if one["action"] == "POST /admin/backups/restore"] == ["failed", "ok", "ok", "ok"]
 
 
 def test_a_browser_gets_the_overview_and_a_program_its_json(console, cluster):

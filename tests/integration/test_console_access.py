@@ -85,10 +85,13 @@ def test_a_user_with_few_rights_sees_and_changes_nothing_else(console):
     console.sees("Ask an administrator")
     console.photograph("few rights")
     paths = ["overview", "history", "requests", "mirrors", "users", "acls", "quotas", "group?group=payroll", "raft?topic=__meta&partition=0"]
+    paths += ["backups", "backups/restores", "backups/topics?at_ms=0"]
     paths += [f"{path}?topic=salaries&partition=0&offset=0" for path in ("topic", "groups", "raft", "record", "record/value", "records/export")]
     assert {path: status(console, path) for path in paths} == dict.fromkeys(paths, 403)
     assert status(console, "record/resend", {"topic": "orders", "partition": 0, "offset": 0}) == 403
     assert status(console, "topic/delete", {"topic": "orders"}) == 403
+    assert status(console, "backups/restore", {"topic": "orders", "name": "copy", "at_ms": 0}) == 403
+    assert status(console, "backups/cancel", {"task": "1"}) == 403
     assert status(console, "schema/register", {"subject": "orders-value", "content": {"schema": '"int"'}}) == 403
     console.button("Log out ann").click()
     console.sees("Log in")
@@ -125,5 +128,6 @@ def test_a_read_only_console_refuses_even_the_admin_token(console, cluster):
     expect(console.page.locator("td.value")).to_have_text(["content"] * 2)
     expect(console.button("Delete topic")).to_have_count(0)
     assert status(console, "topic/delete", {"topic": "salaries"}) == 403
+    assert status(console, "backups/restore", {"topic": "salaries", "name": "copy", "at_ms": 0}) == 403
     console.open("schemas")
     console.sees("The schema registry is off")

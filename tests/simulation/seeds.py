@@ -16,5 +16,6 @@ SHORT_RUNS = {
     "cluster": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "mirrors": (1, {}),
+    "restores": (0, {"scene": "short"}),
 }
 """A short seed of each workload, and its options."""

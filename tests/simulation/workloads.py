@@ -23,6 +23,7 @@ from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.remote.backup import Backup
 from tests.simulation.remote.history import History
 from tests.simulation.remote.tiering import Tiering
+from tests.simulation.remote.topic_restores import TopicRestores
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
 from tests.simulation.whole.cluster import WholeCluster
@@ -52,6 +53,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "tiering": Tiering,
     "backup": Backup,
     "history": History,
+    "restores": TopicRestores,
 }
 
 

@@ -12,6 +12,7 @@ import { Page } from "./ui/layout";
 import { applyStoredTheme, Sidebar } from "./ui/sidebar";
 import { Empty, Load } from "./ui/states";
 import { Access } from "./views/access";
+import { Backups } from "./views/backups";
 import { BrokerSettings } from "./views/brokers";
 import { Bucket } from "./views/bucket";
 import { Group } from "./views/group";
@@ -41,6 +42,8 @@ function View() {
       return <Mirrors />;
     case "bucket":
       return <Bucket topic={name} />;
+    case "backups":
+      return <Backups />;
     case "access":
       return <Access tab={name ?? "users"} />;
     case "settings":

@@ -22,6 +22,7 @@ from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.operations.quotas import AlterQuotas
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
+from broker.metadata.operations.restores import StartRestore
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions, CreateTopics, DeleteTopics, NewTopic, PartitionsSpec, TopicKey
@@ -434,6 +435,7 @@ Operation = (
     | SetTokenExpiry
     | MirrorOperation
     | ClaimPrefix
+    | StartRestore
 )
 
 __all__ = [

@@ -1,6 +1,7 @@
 """Operations that start, end and cancel long work (`metadata.tasks`).
 
-One task runs at a time, so that `at_a_time` limits the moves of the whole cluster, and no node restarts while data moves.
+One task runs at a time, so that `at_a_time` limits the moves of the whole cluster, and no node restarts while data moves. Only restores run
+beside it, so that a long one never delays the replacement of a lost node.
 """
 
 from __future__ import annotations
@@ -8,14 +9,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from broker.metadata import records as r
-from broker.metadata.builder import task_record
+from broker.metadata.builder import RESOURCE_TOPIC, task_record
 from broker.metadata.image import TaskImage
 from broker.metadata.levels import TASKS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.reassignments import set_target_replicas
 from broker.metadata.operations.removal import UnregisterBroker
+from broker.metadata.operations.topics import DeleteTopics, TopicKey
 from broker.metadata.planning.assignment import check_manual_replicas
+from broker.metadata.restores import check_pace
 from broker.metadata.tasks import (
     AT_A_TIME,
     AT_A_TIME_MAX,
@@ -32,6 +35,7 @@ from broker.metadata.tasks import (
     step_of,
 )
 from broker.settings.definition import LONG_MAX
+from broker.settings.pause import RETENTION_PAUSE, Pause
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 
@@ -114,9 +118,25 @@ def _running(draft: Draft, task_id: int) -> TaskImage:
 
 
 def _end(draft: Draft, task: TaskImage, state: str, now_ms: int, message: str) -> OperationResult:
-    progress = progress_of(draft.image, task)
-    draft.add(r.TaskEnded(task.task_id, state, now_ms, progress.done, progress.total, message))
+    done, total, _ = progress_of(draft.image, task)
+    if task.restoration is not None:
+        state, message = _end_restore(draft, task.restoration, state, now_ms, message)
+        done = total if state == DONE else 0
+    draft.add(r.TaskEnded(task.task_id, state, now_ms, done, total, message))
     return OperationResult()
+
+
+def _end_restore(draft: Draft, restoration: r.Restoration, state: str, now_ms: int, message: str) -> tuple[str, str]:
+    """Delete a topic that is not whole, in the entry that would otherwise open it. Returns the task's state and message."""
+    topic = draft.image.topics_by_id.get(restoration.topic_id)
+    if topic is None:
+        return CANCELLED, "the topic was deleted before it was whole"
+    if state == DONE:
+        # Otherwise retention would at once delete the records that have expired since the backup was made.
+        draft.add(r.ConfigChanged(RESOURCE_TOPIC, topic.name, RETENTION_PAUSE, Pause(0, now_ms).text()))
+        return DONE, restoration.remarks
+    DeleteTopics((TopicKey(topic_id=topic.topic_id),)).execute(draft)
+    return state, "; ".join(filter(None, (message, f"{topic.name} was removed again")))
 
 
 class BeginMoves(OperationBase, frozen=True, omit_defaults=True):
@@ -153,6 +173,8 @@ class LimitTask(OperationBase, frozen=True, omit_defaults=True):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Task {self.task_id} moves no partitions, so it has no limits.")
         at_a_time = task.at_a_time if self.at_a_time is None else self.at_a_time
         rate = task.bytes_per_second if self.bytes_per_second is None else self.bytes_per_second
+        if task.restoration is not None:
+            check_pace(at_a_time, rate)
         _check_limits(at_a_time, rate)
         draft.add(task_record(replace(task, at_a_time=at_a_time, bytes_per_second=rate)))
         return OperationResult()

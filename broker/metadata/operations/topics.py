@@ -209,6 +209,8 @@ def check_partition_count(topic: TopicImage, count: int) -> None:
     if topic.origin is not None:
         text = f"The partitions of {topic.name} follow the source of mirror {topic.origin.mirror}. Add them there, or promote the topic."
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
+    if topic.restoring:
+        raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"{topic.name} is being restored from a backup. Add partitions when that has ended.")
     current = len(topic.partitions)
     if count == current:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {current} partition(s).")

@@ -27,7 +27,7 @@ def trash(draft: Draft, topic: TopicImage, spared: bytes = b"") -> bool:
     """Delete a topic for clients and keep its data. Returns False if nothing may be kept. `spared`: id of a deleted topic that makes no room."""
     image, size = draft.image, len(topic.partitions)
     known = image.feature_level >= TRASH or all(broker.feature_level >= TRASH for broker in image.brokers.values())
-    if draft.policy.keep_deleted_ms() <= 0 or topic.internal or size > KEPT_PARTITIONS_MAX or not known:
+    if draft.policy.keep_deleted_ms() <= 0 or topic.internal or topic.restoring or size > KEPT_PARTITIONS_MAX or not known:
         return False
     others = [one for topic_id, one in image.trash.items() if topic_id != spared]
     kept = sum(len(one.topic.partitions) for one in others)

@@ -100,6 +100,8 @@ class GatewayHost:
         """A summary of each topic. Much cheaper than a Metadata response with all partitions."""
         leaders, rows = self._base.leaders, []
         for name, topic in self._base.image().topics.items():
+            if topic.restoring:
+                continue  # as in a Metadata response
             leaderless = under_replicated = 0
             for partition in topic.partitions:
                 leaderless += leaders.leader_of(partition.group_id)[0] < 0

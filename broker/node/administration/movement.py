@@ -18,7 +18,7 @@ from broker.metadata.operations.draft import check_level
 from broker.metadata.operations.operations import CancelTask, LimitTask, StartTask
 from broker.metadata.planning.balance import Place, plan_balance, plan_without
 from broker.metadata.records import PartitionMove
-from broker.metadata.tasks import AT_A_TIME, DECOMMISSION, REASSIGN, REBALANCE, RESTART, RUNNING, default_rate, progress_of
+from broker.metadata.tasks import AT_A_TIME, DECOMMISSION, REASSIGN, REBALANCE, RESTART, RESTORE, RUNNING, default_rate, progress_of
 from broker.node.health.health import Health
 from broker.node.health.problems import named, nodes_text
 from broker.node.parts.base import NodeBase
@@ -52,8 +52,11 @@ def refusal(error: KafkaError) -> Refused:
     return Refused(code, error.message, hint)
 
 
-def _state_of(image: MetadataImage, task: TaskImage, note: str) -> TaskState:
+def _state_of(image: MetadataImage, task: TaskImage, note: str, restores: Mapping[int, tuple[int, str]]) -> TaskState:
     done, total, unit = progress_of(image, task)
+    if task.state == RUNNING and task.task_id in restores:
+        restored, note = restores[task.task_id]
+        done = min(restored, total)  # the markers of open transactions take further offsets
     message, rate = note if task.state == RUNNING else task.message, task.bytes_per_second or None
     return TaskState(str(task.task_id), task.what, unit, task.started_ms, task.ended_ms, task.state, done, total, message, task.at_a_time, rate)
 
@@ -229,8 +232,14 @@ class Movement:
     def tasks(self) -> Sequence[Json]:
         """The running tasks and the last ones that ended: those of the cluster, then those of single nodes."""
         image, notes, now_ms = self._base.image(), self._health.task_notes(), self._base.wall_time_ms()
-        stored = [_state_of(image, task, notes.get(task.task_id, "")) for task in image.tasks.values()]
+        restores = self._health.restores()
+        stored = [_state_of(image, task, notes.get(task.task_id, ""), restores) for task in image.tasks.values()]
         return [task.shown(now_ms) for task in (*stored, *self._health.tasks_of_nodes())]
+
+    def restores(self) -> Sequence[Json]:
+        """The tasks that restore a topic."""
+        ids = {str(task.task_id) for task in self._base.image().tasks.values() if task.kind == RESTORE}
+        return [task for task in self.tasks() if task["id"] in ids]
 
     def task(self, id_: str) -> Json:
         found = next((task for task in self.tasks() if task["id"] == id_), None)

@@ -15,6 +15,7 @@ from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
 from broker.node.administration.remote import RemoteRequests
+from broker.node.administration.topic_restore import RestoreRequests
 from broker.node.administration.transfers import Transfers
 from broker.node.administration.upgrade import Upgrade
 from broker.node.administration.users import Users
@@ -49,6 +50,7 @@ class Operations:
         self._health = health
         self.upgrade = Upgrade(base, health, self._check_current)
         self.remote = RemoteRequests(base, progress, self._check_current)
+        self.restores = RestoreRequests(base, self._current_member)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)
         self.deleted_topics = DeletedTopics(base, health)
@@ -67,6 +69,10 @@ class Operations:
         self._member()
         if self._progress.stage != "ready":
             raise Refused("no_leader", "this node is starting or stopping, so its metadata may be out of date", "try again, or ask another node")
+
+    def _current_member(self) -> Member:
+        self._check_current()
+        return self._member()
 
     def _broker(self, node: int) -> None:
         brokers = self._base.image().brokers

@@ -138,6 +138,7 @@ class Health:
             base.store.flushed_number,
             tuple(self.local_tasks.states.values()),
             bound_kafka_port=base.config.kafka_port,
+            restores=self._own_restores(),
         )
 
     def usual_time_ms(self) -> int:
@@ -151,6 +152,17 @@ class Health:
             return self._notes
         received = self.neighbours.reports().get(self.leader_id())
         return received.report.task_notes if received is not None else {}
+
+    def restores(self) -> Mapping[int, tuple[int, str]]:
+        """The restored offsets and the note of each running restore, by task id, from the leader of `__meta`."""
+        if self.leader_id() == self._base.node_id:
+            return self._own_restores()
+        received = self.neighbours.reports().get(self.leader_id())
+        return received.report.restores if received is not None else {}
+
+    def _own_restores(self) -> dict[int, tuple[int, str]]:
+        member = self._progress.member
+        return dict(member.restores.standings) if member is not None else {}
 
     def tasks_of_nodes(self) -> list[TaskState]:
         """The tasks of this node and of the others that respond, the oldest first."""

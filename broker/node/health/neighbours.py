@@ -50,6 +50,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     flushed_number: int = 0
     tasks: tuple[TaskState, ...] = ()
     bound_kafka_port: int = 0  # `__meta` has only the advertised one
+    restores: dict[int, tuple[int, str]] = {}  # only from the leader of `__meta`: see `TopicRestores.standings`
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from broker.coordinator.transactions.service import TransactionService
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4, is_finalized
+from broker.metadata.restores import backups_in_use, without_restoring
 from broker.metrics import Family, counter, gauge
 from broker.node.parts.backup_care import BackupCare
 from broker.node.parts.base import NodeBase
@@ -216,12 +217,12 @@ class Backups:
     def _image(self) -> MetadataImage:
         if not self._controls():
             raise BackupError("this node is no longer the controller")
-        return self._base.image()
+        return without_restoring(self._base.image())
 
     def _in_use(self) -> set[int]:
         """The numbers of the backups that restores of topics are reading."""
         self._image()
-        return set()
+        return backups_in_use(self._base.image())
 
     def _node_settings(self, image: MetadataImage) -> NodeSettings:
         return note_settings(self._base.config, image.broker_configs)

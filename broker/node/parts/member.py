@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 
+from broker.backup.topic.running import RestoreContext
+from broker.backup.topic.service import RestorePeers, TopicRestores
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
@@ -132,6 +134,7 @@ class Member:
         self.mirrors = Mirrors(self._mirror_context(base, ends))
         self.backups = self._backups(base) if config.remote.backup_interval_ms else None
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
+        self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
         self._housekeeping = self._periodic_work()
@@ -179,7 +182,7 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.remote.prefix.run]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.remote.prefix.run, self.restores.run]
         optional += [self.backups.run] if self.backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
@@ -194,12 +197,20 @@ class Member:
         links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 
-    def _mirror_context(self, base: NodeBase, ends: PartitionEnds) -> MirrorContext:
-        def has_room() -> bool:
-            """Mirrors stop long before producers would be paused."""
-            short = base.pressure.paused or base.store.disk_full or base.memory.nearly_used_up
-            return not short and self.memory.pending_bytes <= self.memory.pending_bytes_max // 4
+    def _has_room(self) -> bool:
+        """Mirrors and restores stop long before producers would be paused."""
+        base = self._base
+        short = base.pressure.paused or base.store.disk_full or base.memory.nearly_used_up
+        return not short and self.memory.pending_bytes <= self.memory.pending_bytes_max // 4
 
+    def _restores(self, base: NodeBase, short_of_disk: Callable[[], Collection[int]]) -> TopicRestores:
+        context = RestoreContext(
+            base.clock, base.image, self.replicas.by_id, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk
+        )
+        peers = RestorePeers(base.node_id, base.links, base.controller, lambda: alive_nodes(self.driver), self._controls)
+        return TopicRestores(context, peers, base.wall_time_ms)
+
+    def _mirror_context(self, base: NodeBase, ends: PartitionEnds) -> MirrorContext:
         return MirrorContext(
             node_id=base.node_id,
             clock=base.clock,
@@ -214,7 +225,7 @@ class Member:
             ends=ends,
             coordination=self.coordination,
             alive=lambda: alive_nodes(self.driver),
-            has_room=has_room,
+            has_room=self._has_room,
             read_shares=self.shares.positions.read,
             set_shares=self.shares.administration.set_offsets,
             new_id=base.random_id,

@@ -31,5 +31,5 @@ def movement(replica: Replica, alive: set[int]) -> Movement:
         clock=SimpleNamespace(now_ms=lambda: 0),
         leaders=SimpleNamespace(leader_of=lambda group: (1, 1)),
     )
-    health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict, tasks_of_nodes=list)
+    health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict, restores=dict, tasks_of_nodes=list)
     return Movement(base, health)

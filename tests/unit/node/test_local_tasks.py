@@ -52,7 +52,7 @@ async def test_any_node_cancels_a_task_and_its_process_ends(tmp_path: Path, monk
     links = SimpleNamespace(serve=served.__setitem__, call=lambda node, method, payload, timeout_ms: served[method](1, payload))
 
     def movement(node: int) -> Movement:
-        health: Any = SimpleNamespace(task_notes=dict, tasks_of_nodes=lambda: [task], local_tasks=tasks if node == 2 else None)
+        health: Any = SimpleNamespace(task_notes=dict, restores=dict, tasks_of_nodes=lambda: [task], local_tasks=tasks if node == 2 else None)
         return Movement(base_of(node, links=links), health)
 
     movement(2).serve()

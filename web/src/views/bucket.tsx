@@ -7,7 +7,10 @@ import { Empty, Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 
 type Tiers = { topic: string; local_bytes: number; remote_bytes: number; pending_bytes: number; paused: string; error: string };
-type Partition = Tiers & { partition: number } & Record<"log_start_offset" | "local_start_offset" | "uploaded_offset" | "high_watermark", Long>;
+type Partition = Tiers & { partition: number; other_urls?: string[] } & Record<
+    "log_start_offset" | "local_start_offset" | "uploaded_offset" | "high_watermark",
+    Long
+  >;
 type Backup = { interval_ms: number; age_ms: number | null; size_bytes: number; problem: string };
 type Remote = { url: string; partitions: Partition[]; unknown: string[]; backup: Backup | null };
 
@@ -72,6 +75,7 @@ export function Bucket({ topic }: { topic?: string }) {
 function Content({ topic, url, partitions, unknown, backup }: Remote & { topic?: string }) {
   const rows = partitions.filter((row) => !topic || row.topic === topic);
   const total = together("", rows);
+  const otherUrls = [...new Set(rows.flatMap((row) => row.other_urls ?? []))];
   const empty = url ? (
     <Empty title="No tiered topics">
       Set <code>remote.storage.enable=true</code> on a topic.
@@ -85,6 +89,11 @@ function Content({ topic, url, partitions, unknown, backup }: Remote & { topic?:
     <>
       {total.error && <Notice tone="bad" title={total.error} />}
       {backup?.problem && <Notice tone="bad" title={`The backup fails: ${backup.problem}`} />}
+      {otherUrls.length > 0 && (
+        <Notice tone="warn" title={`Some records are in ${otherUrls.join(", ")}`}>
+          Keep these prefixes. Without them, neither the cluster nor its backup is whole.
+        </Notice>
+      )}
       {unknown.length > 0 && <Notice tone="warn" title={`The leaders of ${counted(unknown.length, "partition")} have not answered`} />}
       <Stats
         values={{

@@ -12,7 +12,16 @@ type Details = {
   groups: { total: number; led: number };
 };
 type Member = { node_id: number; addr: string; state: string; reachable: boolean; health?: string; version?: string; details?: Details };
-type Task = { id: string; what: string; state: string; done: number; total: number; unit: string; seconds_left: number | null; message: string };
+export type Task = {
+  id: string;
+  what: string;
+  state: string;
+  done: number;
+  total: number;
+  unit: string;
+  seconds_left: number | null;
+  message: string;
+};
 type Problem = { severity: string; reason: string; action: string };
 type Cluster = { cluster_id: string; members: Member[]; topics: number; partitions: number; health: { problems?: Problem[] }; tasks: Task[] };
 type History = { times: number[] } & Record<
@@ -55,7 +64,7 @@ const NODES: Column<Member>[] = [
   numbers("Uptime", (node) => node.details && 1000 * node.details.uptime_seconds, millis),
 ];
 
-const TASKS: Column<Task>[] = [
+export const TASKS: Column<Task>[] = [
   { title: "Task", value: (task) => task.what },
   { title: "State", show: (task) => <Badge tone={TONES[task.state]}>{task.state}</Badge> },
   {
@@ -102,7 +111,7 @@ export function Overview() {
                 rows={tasks}
                 columns={TASKS}
                 id={(task) => task.id}
-                empty={<Empty title="No tasks">Rebalances, restarts and checks of files appear here.</Empty>}
+                empty={<Empty title="No tasks">Rebalances, restarts, restores and checks of files appear here.</Empty>}
               />
             </Card>
           </>

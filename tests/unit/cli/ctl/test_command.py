@@ -24,7 +24,7 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 59
+MODULES_MAX = 60
 """Besides those that Python and typer need anyway. The protocol, the client and the broker would add hundreds."""
 
 

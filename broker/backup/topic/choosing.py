@@ -1,0 +1,83 @@
+"""Finds a topic in the backups of a prefix. Functions with a bucket block."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from broker.backup.archive import Archive, Chain, Damaged, Manifest
+from broker.backup.restoring import saved_image
+from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.records import Restoration
+from broker.remote.bucket import MissingObject, Readable
+
+
+class SavedTopic(NamedTuple):
+    """One topic of a backup. Partitions are given by their numbers.
+
+    `older`: those that had no leader or were lost, and are as an earlier backup had them. `committed`: see `Manifest`.
+    """
+
+    topic: TopicImage
+    chains: Mapping[int, Chain]
+    older: Collection[int]
+    committed: frozenset[int]
+
+    @staticmethod
+    def of(manifest: Manifest, image: MetadataImage, topic: TopicImage) -> SavedTopic:
+        groups = {one.partition: one.group_id for one in topic.partitions}
+        chains = {number: manifest.chains[group] for number, group in groups.items() if group in manifest.chains}
+        older = [number for number, group in groups.items() if group in manifest.stale or group in image.lost]
+        return SavedTopic(topic, chains, older, frozenset(manifest.committed))
+
+    @property
+    def offsets(self) -> int:
+        return sum(max(0, chain.end_offset - chain.log_start_offset) for chain in self.chains.values())
+
+    def committed_in(self, partition: int) -> frozenset[int]:
+        """The producers whose open transactions are committed. An older chain has other transactions open, and a mirror's copy other producers."""
+        origin = self.topic.origin
+        is_copy = origin is not None and not origin.closed
+        return frozenset() if is_copy or partition in self.older else self.committed
+
+
+class Found(NamedTuple):
+    """A backup with its metadata."""
+
+    manifest: Manifest
+    image: MetadataImage
+
+
+def _found(manifest: Manifest) -> Found:
+    return Found(manifest, saved_image(manifest))
+
+
+def backup_at(time_ms: int, bucket: Readable) -> Found:
+    """The newest backup at or before a time. Raises BackupError."""
+    return _found(Archive(bucket).at(time_ms))
+
+
+def newest_with(name: str, bucket: Readable) -> Found | None:
+    """The newest backup that has a topic. Raises Damaged: an older backup never takes the place of a damaged one unnoticed."""
+    for manifest in Archive(bucket).newest_first():
+        if isinstance(manifest, Damaged):
+            raise manifest
+        if name.encode() not in manifest.metadata:
+            continue  # much cheaper than decoding it
+        found = _found(manifest)
+        if name in found.image.topics:
+            return found
+    return None
+
+
+def read_saved(restoration: Restoration, bucket: Readable) -> SavedTopic:
+    """The topic that a running restore reads. Raises Damaged if its backup is gone, and BucketError."""
+    try:
+        manifest = Archive(bucket).manifest(restoration.number)
+    except MissingObject as error:
+        raise Damaged(str(error)) from error
+    image = _found(manifest).image
+    topic = image.topics_by_id.get(restoration.source_id)
+    if topic is None or manifest.time_ms != restoration.time_ms:
+        raise Damaged(f"backup {restoration.number} is another one than at the start; remote.url must be the same storage on all nodes")
+    return SavedTopic.of(manifest, image, topic)

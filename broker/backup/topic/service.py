@@ -1,0 +1,128 @@
+"""The restores of topics on one node: fills the partitions that it leads, and as controller ends each task when all leaders are done.
+
+Keeps nothing that a successor needs. The task is in `__meta`, and the progress of a partition is the end of its log. Loop thread only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from broker.backup.topic.running import NodeRestore, Report, RestoreContext
+from broker.io.links import Links
+from broker.io.tasks import OneAtATime
+from broker.metadata.image import TopicImage
+from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
+from broker.metadata.operations.operations import EndTask
+from broker.metadata.restores import running_restores
+from broker.metadata.tasks import CANCELLED, DONE, FAILED
+from chronik._kafka.errors import KafkaError
+
+log = logging.getLogger("chronik_cluster")
+
+METHOD_REPORT = "restore.report"
+CALL_TIMEOUT_MS = 3_000
+
+
+class Standing(NamedTuple):
+    """The offsets that a restore has written, and what it waits for."""
+
+    done: int = 0
+    note: str = ""
+
+
+class RestorePeers(NamedTuple):
+    """`alive()`: this node and those that respond. `controls()`: this node leads `__meta`."""
+
+    node_id: int
+    links: Links
+    controller: Controller
+    alive: Callable[[], Collection[int]]
+    controls: Callable[[], bool]
+
+
+class TopicRestores:
+    """`standings`: on the controller, those of the running restores by task id. Health reports carry them to the other nodes."""
+
+    def __init__(self, context: RestoreContext, peers: RestorePeers, wall_time_ms: Callable[[], int]) -> None:
+        self._context = context
+        self._peers = peers
+        self._wall_time_ms = wall_time_ms
+        self._running: dict[int, NodeRestore] = {}
+        self._watching = OneAtATime(context.spawn)
+        self.standings: dict[int, Standing] = {}
+        peers.links.serve(METHOD_REPORT, self._serve_report)
+
+    def run(self, _now_ms: int) -> None:
+        """Called about twice a second, once the node's metadata is current."""
+        running = running_restores(self._context.image())
+        self._running = {task_id: self._running.get(task_id) or NodeRestore(self._context, task_id, one) for task_id, one in running.items()}
+        for restore in self._running.values():
+            restore.run()
+        watched = running if self._peers.controls() else {}
+        self.standings = {task_id: standing for task_id, standing in self.standings.items() if task_id in watched}
+        for task_id, restoration in watched.items():
+            self._watching.maybe_start(partial(self._watch, task_id, restoration.topic_id), key=task_id)
+
+    async def _watch(self, task_id: int, topic_id: bytes) -> None:
+        topic = self._context.image().topics_by_id.get(topic_id)
+        if topic is None:
+            await self._end(task_id, CANCELLED)
+            return
+        reports = await asyncio.gather(*(self._ask(node, task_id) for node in sorted(self._peers.alive())))
+        failures = [report.failure for report in reports if report.failure]
+        whole = {number for report in reports for number in report.whole}
+        if failures:
+            await self._end(task_id, FAILED, failures[0])
+        elif len(whole) == len(topic.partitions):
+            await self._end(task_id, DONE)
+        else:
+            self._note(task_id, topic, reports)
+
+    def _note(self, task_id: int, topic: TopicImage, reports: list[Report]) -> None:
+        done = {number: offsets for report in reports for number, offsets in report.done.items()}
+        notes = [report.obstacle for report in reports if report.obstacle]
+        notes += _without_leader(topic, done)
+        before = self.standings.get(task_id, Standing())
+        standing = Standing(max(before.done, sum(done.values())), f"waiting: {notes[0]}" if notes else "")
+        if standing.note and standing.note != before.note:
+            log.info("Task %d, the restore of %s, is %s", task_id, topic.name, standing.note)
+        self.standings[task_id] = standing
+
+    async def _end(self, task_id: int, state: str, message: str = "") -> None:
+        try:
+            await self._peers.controller.submit(EndTask(task_id, state, self._wall_time_ms(), message), INTERNAL_TIMEOUT_MS)
+        except KafkaError as error:  # it was cancelled meanwhile, or the next turn tries again
+            log.info("Task %d is not ended as %s: %s", task_id, state, error.message)
+            return
+        task = self._context.image().tasks.get(task_id)
+        if task is not None:
+            level = logging.ERROR if task.state == FAILED else logging.INFO
+            log.log(level, "Task %d, %s: %s%s", task_id, task.what, task.state, f": {task.message}" if task.message else "")
+
+    async def _ask(self, node: int, task_id: int) -> Report:
+        if node == self._peers.node_id:
+            return self._report(task_id)
+        try:
+            answer = await self._peers.links.call(node, METHOD_REPORT, msgspec.msgpack.encode(task_id), CALL_TIMEOUT_MS)
+        except OSError:
+            return Report()  # its partitions are shown as without a leader
+        return msgspec.msgpack.decode(answer, type=Report)
+
+    def _report(self, task_id: int) -> Report:
+        restore = self._running.get(task_id)
+        return restore.report() if restore is not None else Report()
+
+    async def _serve_report(self, _sender: int, payload: bytes) -> bytes:
+        return msgspec.msgpack.encode(self._report(msgspec.msgpack.decode(payload, type=int)))
+
+
+def _without_leader(topic: TopicImage, reported: Mapping[int, int]) -> list[str]:
+    missing = (one.partition for one in topic.partitions if one.partition not in reported)
+    number = next(missing, None)
+    return [] if number is None else [f"no leader of {topic.name}-{number} has answered yet"]

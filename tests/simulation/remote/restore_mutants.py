@@ -1,0 +1,24 @@
+"""Mutants of the restore of one topic. CI leaves out those without a finding, which need a long run."""
+
+from broker.backup.topic import filling, reading
+from broker.backup.topic.choosing import SavedTopic
+from broker.node.parts import backups
+from tests.simulation.mutation import Mutant
+
+
+def _mutant(scene, finding, *patches):
+    return Mutant(lambda: list(patches), finding, 0, {"scene": scene})
+
+
+async def _head_without_tiers(self, head=reading.ChainReader.head):
+    return reading.Head((await head(self)).start_offset)
+
+
+RESTORE_MUTANTS = {
+    "restores: tiered records are left out": _mutant("short", "WrongRecords", (reading.ChainReader, "head", _head_without_tiers)),
+    "restores: decided commits are aborted": _mutant("obstacles", "", (SavedTopic, "committed_in", lambda *_: ())),
+    "restores: open transactions are committed": _mutant("steps", "", (SavedTopic, "committed_in", lambda *_: range(1 << 62))),
+    "restores: a new leader begins again": _mutant("steps", "", (filling, "position_of", lambda *_: 0)),
+    "restores: their backup is deleted": _mutant("steps", "", (backups, "backups_in_use", lambda _: set())),
+    "restores: a half-restored topic is backed up": _mutant("steps", "", (backups, "without_restoring", lambda image: image)),
+}

@@ -1,0 +1,41 @@
+"""Each scene of the workload `restores`. `CHRONIK_SIM_TASK_SEEDS` sets how many seeds run (1); `make sim WORKLOAD=restores` runs more."""
+
+import pytest
+from msgspec.structs import replace
+
+from broker.backup.topic import running
+from broker.backup.topic.reading import ChainReader
+from tests.simulation.seeds import SEEDS
+from tests.simulation.workloads import run_seed
+
+
+@pytest.mark.slow
+def test_each_kind_of_topic_comes_back_from_chains_that_do_not_list_their_tiered_objects(monkeypatch):
+    def as_of_0_3(requests, chain):
+        return ChainReader(requests, replace(chain, spans=None))
+
+    monkeypatch.setattr(running, "ChainReader", as_of_0_3)
+    counts = run_seed(0, "restores", scene="short").counts
+    assert counts["restore_done"] == 3
+    assert counts["closed"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+def test_random_steps_match_the_model(seed):
+    counts = run_seed(seed, "restores").counts
+    assert [name for name in ("restore_done", "killed", "closed", "bucket_read_failed") if not counts[name]] == []
+
+
+@pytest.mark.slow
+def test_a_lost_object_fails_the_restore_with_its_name_and_leaves_no_topic():
+    counts = run_seed(0, "restores", scene="lost_objects").counts
+    assert counts["restore_failed"] == 6
+    assert counts["restore_done"] == 2
+
+
+@pytest.mark.slow
+def test_a_restore_commits_decided_transactions_waits_for_disk_and_bucket_and_names_stale_partitions():
+    counts = run_seed(0, "restores", scene="obstacles").counts
+    assert counts["restored_with_unfinished_commit"] == 1
+    assert counts["restore_done"] == 3

@@ -1,0 +1,120 @@
+"""The task and the topic of a restore in `__meta`."""
+
+from dataclasses import replace
+
+import pytest
+
+from broker.metadata import records as r
+from broker.metadata.builder import ImageBuilder, image_records
+from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4
+from broker.metadata.operations.draft import ControllerPolicy, Draft
+from broker.metadata.operations.operations import (
+    CancelTask,
+    CreatePartitions,
+    CreateTopics,
+    DeleteTopics,
+    EndTask,
+    LimitTask,
+    NewTopic,
+    PartitionsSpec,
+    StartTask,
+    TopicKey,
+)
+from broker.metadata.operations.restores import StartRestore
+from broker.metadata.restores import RESTORES_MAX, backups_in_use, without_restoring
+from broker.metadata.tasks import CANCELLED, DONE, FAILED, REBALANCE, running_task
+from broker.settings.pause import RETENTION_PAUSE
+from chronik._kafka.errors import KafkaError
+
+
+def built(records):
+    builder = ImageBuilder(MetadataImage())
+    for record in r.decode_records(r.encode_records(records)):
+        builder.apply(record)
+    return builder.image(0)
+
+
+def new_draft(level=RELEASE_0_4):
+    image = built([r.BrokerRegistered(1, "host", 9092, "host:9093", feature_level=RELEASE_0_4), r.FeatureLevelRaised(level)])
+    return Draft(image, ControllerPolicy(keep_deleted_ms=lambda: 3_600_000))
+
+
+def start(draft, name="orders", number=7):
+    topic_id = bytes([number]) * 16
+    restoration = r.Restoration(topic_id, bytes(16), number, 1_000, 50, "a remark")
+    return StartRestore(NewTopic(name, 2, 1, topic_id=topic_id), restoration, f"restore {name}", 2_000).execute(draft).value
+
+
+def test_the_topic_opens_when_its_task_is_done_and_ages_from_then_on():
+    draft = new_draft()
+    task_id = start(draft)
+    assert draft.image.topics["orders"].restoring
+    assert backups_in_use(draft.image) == {7}
+    assert built(image_records(draft.image)) == draft.image
+
+    EndTask(task_id, DONE, 3_000).execute(draft)
+
+    topic, task = draft.image.topics["orders"], draft.image.tasks[task_id]
+    assert (topic.restoring, topic.configs) == (False, {RETENTION_PAUSE: "0-3000"})
+    assert (task.done, task.total, task.message) == (50, 50, "a remark")
+    assert backups_in_use(draft.image) == set()
+    assert built(image_records(draft.image)) == draft.image
+
+
+@pytest.mark.parametrize(("end", "state"), [(CancelTask(1, 3_000), CANCELLED), (EndTask(1, FAILED, 3_000, "lost"), FAILED)])
+def test_any_other_end_deletes_the_topic_for_good(end, state):
+    draft = new_draft()
+    start(draft)
+    end.execute(draft)
+    assert (draft.image.topics, draft.image.trash, draft.image.tasks[1].state) == ({}, {}, state)
+
+
+def test_a_restore_whose_topic_was_deleted_is_not_done_and_spares_a_new_topic_of_that_name():
+    draft = new_draft()
+    task_id = start(draft)
+    DeleteTopics((TopicKey("orders"),)).execute(draft)
+    CreateTopics((NewTopic("orders", topic_id=b"n" * 16),)).execute(draft)
+    assert built(image_records(draft.image)) == draft.image
+    EndTask(task_id, DONE, 3_000).execute(draft)
+    assert (draft.image.tasks[task_id].state, draft.image.trash, draft.image.topics["orders"].configs) == (CANCELLED, {}, {})
+
+
+def test_a_backup_has_neither_the_topic_nor_its_task():
+    draft = new_draft()
+    before = draft.image
+    start(draft)
+    assert built(image_records(without_restoring(draft.image))) == replace(before, version=0)
+
+
+def test_restores_and_other_tasks_run_side_by_side():
+    draft = new_draft()
+    start(draft)
+    rebalance = StartTask(REBALANCE, "rebalance", 0).execute(draft).value
+    for number in range(1, RESTORES_MAX):
+        start(draft, f"topic-{number}", 100 + number)
+    assert running_task(draft.image).task_id == rebalance
+    with pytest.raises(KafkaError, match="16 restores are running"):
+        start(draft, "one-more", 200)
+
+
+def test_what_a_running_restore_refuses():
+    draft = new_draft()
+    task_id = start(draft)
+    with pytest.raises(KafkaError, match="already exists"):
+        start(draft, number=8)
+    with pytest.raises(KafkaError, match="write 1 to 16"):
+        LimitTask(task_id, at_a_time=17).execute(draft)
+    (item,) = CreatePartitions((PartitionsSpec("orders", 3),)).execute(draft).items
+    assert "is being restored" in item.message
+    LimitTask(task_id, bytes_per_second=5).execute(draft)
+    assert backups_in_use(draft.image) == {7}
+
+
+def test_the_restore_and_the_pause_of_a_topic_wait_for_finalize():
+    draft = new_draft(RELEASE_0_3)
+    with pytest.raises(KafkaError, match="kraft-ctl upgrade finalize"):
+        start(draft)
+    (item,) = CreateTopics((NewTopic("orders", configs={RETENTION_PAUSE: "0-5"}, topic_id=b"n" * 16),)).execute(draft).items
+    assert "kraft-ctl upgrade finalize" in item.message
+    assert draft.records == []

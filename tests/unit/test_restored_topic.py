@@ -1,0 +1,40 @@
+"""The replicas and settings of a restored topic."""
+
+from broker.backup.topic.settings import define
+from broker.metadata.builder import topic_image
+from broker.metadata.records import PartitionSpec, TopicCreated
+from broker.settings import broker_settings
+
+FOREVER = {"log.retention.ms": "-1"}
+
+
+def defined(configs, then=FOREVER, now=FOREVER, brokers=3):
+    saved = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec((1, 2, 3)),), configs))
+    return define(saved, broker_settings(then), broker_settings(now), brokers)
+
+
+def test_settings_stay_except_those_that_belong_to_the_original():
+    configs = {"segment.ms": "5000", "leader.replication.throttled.replicas": "0:1", "chronik.retention.pause": "0-5"}
+    assert defined(configs) == (3, {"segment.ms": "5000"}, [])
+
+
+def test_defaults_that_have_changed_become_settings_of_the_topic():
+    found = defined({"segment.ms": "5000"}, {**FOREVER, "log.cleanup.policy": "compact"}, {"log.retention.hours": "1", "log.roll.ms": "7000"})
+    assert found.configs == {"segment.ms": "5000", "cleanup.policy": "compact", "retention.ms": "-1"}
+    assert found.remarks == ["it keeps these former defaults as its own settings: cleanup.policy=compact, retention.ms=-1"]
+
+
+def test_a_smaller_cluster_gets_a_topic_that_accepts_writes():
+    found = defined({"min.insync.replicas": "2"}, brokers=1)
+    assert (found.replicas, found.configs, len(found.remarks)) == (1, {"min.insync.replicas": "1"}, 2)
+
+
+def test_what_can_delete_records_is_named():
+    remarks = defined({"retention.ms": "1000", "retention.bytes": "2000"}).remarks
+    assert [remark.split()[0] for remark in remarks] == ["retention.ms=1000", "retention.bytes=2000"]
+
+
+def test_a_value_that_this_version_refuses_is_named_and_left_out():
+    found = defined({"segment.ms": "soon"})
+    assert found.configs == {}
+    assert found.remarks[0].startswith("segment.ms=soon is left out")
