@@ -16,6 +16,7 @@ from tests.backups import DAY_MS, World
 
 INTERVAL_MS = 60_000
 WEEK_MS = 7 * DAY_MS
+SEGMENT_BYTES = 4 << 20
 TARGET = 0.05
 BATCH_BYTES = 73
 """Of a batch with one record, without its value."""
@@ -27,7 +28,7 @@ def stored_bytes(world: Any, folder: str = "") -> int:
 
 def measure(partitions: int, bytes_per_second: int) -> float:
     value = bytes(bytes_per_second * INTERVAL_MS // 1000 - BATCH_BYTES)
-    world = World(partitions, keep_ms=WEEK_MS)
+    world = World(partitions, keep_ms=WEEK_MS, segment_bytes=SEGMENT_BYTES)
     written_bytes = 0
     overhead = 0.0
     with closing(world):

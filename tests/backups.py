@@ -52,7 +52,7 @@ class Leader:
 class World:
     """Replicas with different segment sizes. `model`: the values of each partition by offset."""
 
-    def __init__(self, partitions, nodes=1, limits=DEFAULT_LIMITS, keep_ms=KEPT_MS):
+    def __init__(self, partitions, nodes=1, limits=DEFAULT_LIMITS, keep_ms=KEPT_MS, segment_bytes=8192):
         self.limits = limits
         self.keep_ms = keep_ms
         self.in_use = set()
@@ -67,7 +67,7 @@ class World:
         self.model = {group: {} for group in self.groups}
         self.stores = [WalStore.open(MemoryFileSystem(self.random), "data", SMALL, wall_ms=lambda: 1) for _ in range(nodes)]
         self.replicas = [
-            {group: Leader(store.create_group(group, "t", encode(simple([1]))), 8192 << node) for group in self.groups}
+            {group: Leader(store.create_group(group, "t", encode(simple([1]))), segment_bytes << node) for group in self.groups}
             for node, store in enumerate(self.stores)
         ]
         self.sources = [self.source(replicas, self.bucket) for replicas in self.replicas]

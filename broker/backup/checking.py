@@ -115,10 +115,13 @@ class Checker:
                 log.error("No restore is whole, because %s", self._describe(group, span))
 
     async def _sample(self) -> None:
-        if self._rounds.last is not None:
-            found = await self._verifier.step(self._rounds.last, self._sampled)
-            self._sampled = found.next
-            self._rounds.unusable |= found.unusable
+        if self._rounds.last is None:
+            return
+        found = await self._verifier.step(self._rounds.last, self._sampled)
+        self._sampled = found.next
+        last = self._rounds.last  # it may be a later one by now, which needs other objects
+        if found.unusable and last is not None:
+            self._rounds.unusable |= found.unusable & {manifest_name(last.number), *last.object_names()}
 
     async def _fault_of(self, number: int) -> str:
         try:

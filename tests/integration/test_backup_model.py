@@ -4,6 +4,7 @@ import random
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from uuid import uuid4
@@ -191,6 +192,8 @@ def test_neither_a_copy_nor_a_replaced_cluster_changes_the_bucket(tmp_path):
     archive = Archive(open_bucket(remote))
 
     def check_locked_out(cluster, reason):
+        expired = time.time() + 2
+        wait_until("the pins to expire", lambda: time.time() > expired)
         ctl(cluster, "config set topic clicks retention.ms=1")
         wait_until("the refusal", lambda: reason in cluster.nodes[1].get("/health")[1])
         wait_until("a failed deletion", lambda: "nothing is written" in cluster.nodes[1].get("/admin/remote")[1])

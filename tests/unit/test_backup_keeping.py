@@ -305,3 +305,12 @@ def test_the_pins_of_a_cluster_without_backups_end_with_the_longest_backup_keep(
     assert reader.read(pinning.bucket).offsets == {A: 10, B: 5}
     clock.now_ms += 1
     assert reader.read(pinning.bucket) == ({}, False, frozenset())
+
+
+def test_a_check_samples_the_checksums_in_turn(world):
+    (name,) = world.archive.newest().object_names()
+    world.bucket.objects[name] = bytes(len(world.bucket.objects[name]))
+    asyncio.run(world.checker().check())
+    assert world.rounds[0].unusable == {name}
+    world.save()
+    assert not world.rounds[0].unusable and world.restored() == world.model

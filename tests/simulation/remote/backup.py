@@ -45,6 +45,7 @@ class Backup(BucketCluster):
         self.producers = []
         self.ends = []
         self.checked = ""
+        self.deleted_count = 0
         self.cluster.is_compacted = lambda group: self._image().topics_by_id.get(group[:16]) is self._image().topics.get("both")
         self.cluster.network.call_delay_us = self._call_delay_us
 
@@ -245,6 +246,15 @@ class Backup(BucketCluster):
         if newest != self.checked:
             self.checked = newest
             self._check_newest()
+        if self.counts["objects_deleted"] != self.deleted_count:
+            self.deleted_count = self.counts["objects_deleted"]
+            self._check_data()
+
+    def _check_data(self):
+        """The nodes replace a data object that they miss, and so would hide a wrong deletion."""
+        for backup in self.archive.backups():
+            if missing := self.archive.manifest(backup.number).object_names() - self.bucket.objects.keys():
+                raise Broken(f"NotRestored: backup {backup.number} lacks {sorted(missing)}")
 
     def _check_newest(self):
         try:

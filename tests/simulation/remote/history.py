@@ -7,6 +7,7 @@ Every kept backup must restore that moment later on, and must be kept for as lon
 import re
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import patch
 
 import msgspec
 
@@ -16,7 +17,9 @@ from broker.backup.placing import Seat
 from broker.backup.restoring import first_term, new_image, take_over, write_metadata
 from broker.metadata.builder import image_records
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
+from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4
 from broker.metadata.records import encode_records
+from broker.node.parts import backups as node_part
 from broker.node.parts.backups import BEHIND, Made
 from broker.remote.bucket import MissingObject
 from broker.remote.spans import unpack_index
@@ -114,6 +117,21 @@ class History(Backup):
         self.bucket.objects.update(tiered)
         self._wait("health", lambda: not self._reports(BEHIND))
         self._check_newest()
+
+    def unfinalized(self):
+        """The cluster is upgraded from 0.2.0 in two steps. Health must not wait for backups that wait for the first of them."""
+        self._end_faults()
+        level = AUTOMATIC_MAX
+        with patch.object(node_part, "is_finalized", lambda _, wanted: level >= wanted):
+            self._pass(20)
+            (status,) = filter(None, (one.member.backups.status() for one in self._serving()))
+            if self._reports(BEHIND) or "finalize" not in status["problem"] or "finalize" not in self._ask_for_backup().error:
+                raise Broken(f"FalseStatus: {status} and {self._reports(BEHIND)} before finalize")
+            for level in (RELEASE_0_3, RELEASE_0_4):
+                self._back_up_now()
+                (status,) = filter(None, (one.member.backups.status() for one in self._serving()))
+                if self._reports(BEHIND) or status["problem"] or ("0.3.0" in status["note"]) != (level < RELEASE_0_4):
+                    raise Broken(f"FalseStatus: {status} at level {level}")
 
     # Steps
 
@@ -260,6 +278,11 @@ class History(Backup):
         gone = {number for number, until_ms in self.promised_ms.items() if self.now_ms < until_ms} - {one.number for one in backups}
         if gone:
             raise Broken(f"Shortened: backups {sorted(gone)} from before the takeover are gone")
+        period_ms = self.limits.backup.kept_ms
+        begins_period = len(backups) > 1 and backups[-2].time_ms // period_ms != newest.time_ms // period_ms
+        pieces = [piece for group, chain in newest.chains.items() if group not in newest.stale for piece in chain.all_pieces()]
+        if begins_period and len({piece.name for piece in pieces}) < len(pieces):
+            raise Broken(f"NotSettled: pieces of backup {newest.number} share an object")
         reach_ms = max(newest.time_ms - newest.keep_ms, newest.history_ms)
         if backups[0].time_ms > reach_ms:
             raise Broken(f"Shortened: the backups reach back to {backups[0].time_ms}, not to {reach_ms}")

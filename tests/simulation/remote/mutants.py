@@ -100,7 +100,7 @@ BACKUP_MUTANTS = {
     "backup: a manifest comes before its objects": _mutant(
         "faults", "NotRestored", (saving.Saver, "flush", _flush_without_waiting), (rounds.Rounds, "_check_shared", _nothing)
     ),
-    "backup: objects of earlier backups are collected": _mutant("stall", "NotRestored", (collecting, "_unused", _all_older_objects), seed=1),
+    "backup: objects of earlier backups are collected": _mutant("commits", "NotRestored", (collecting, "_unused", _all_older_objects)),
     "backup: pinned records are deleted": _mutant("stall", "NotRestored", (Pins, "deletable_below", _no_pinned_offset)),
     "backup: a pinned topic is deleted": _mutant("stall", "NotRestored", (Pins, "topics", _no_pinned_topics)),
     "backup: an unknown token is accepted": _mutant("older_disks", "TwoOwners", (prefix.MetaClaims, "successor", _successor_by_force)),
@@ -126,12 +126,12 @@ async def _no_names(*_):
 HISTORY_MUTANTS = {
     "history: tiered objects are not checked": _mutant("emptied", "FalseStatus", (checking.Checker, "_first_lost", _nothing)),
     "history: a takeover applies its own backup_keep": _mutant("wrong_restore", "Shortened", (keeping, "_inherited", _inherited_with_own_keep)),
-    "history: objects of another history are orphans": _mutant("wrong_restore", "NotRestored|MissingObject", (Pins, "spares_orphans", _no)),
+    "history: objects of another history are orphans": _mutant("wrong_restore", "NotRestored", (Pins, "spares_orphans", _no)),
     "history: only the newest backup pins": _mutant("wrong_restore", "", (pinning.PinReader, "_oldest_starts", lambda *_: None)),
     "history: only the newest backup is kept": _mutant("wrong_restore", "", (keeping, "_unexpired", lambda backups, _: backups[-1:])),
     "history: abandoned objects stay": _mutant("wrong_restore", "", (collecting.Collector, "_abandoned", _no_names)),
     "history: needed objects are taken for abandoned": _mutant("wrong_restore", "", (collecting.Collector, "_drop_needed", _nothing)),
     "history: shared pieces are not settled": _mutant(
-        "wrong_restore", "", (saving, "merges", lambda *_: []), (saving, "shared_tail", lambda chain, *_: len(chain.pieces))
+        "random_steps", "", (saving, "merges", lambda *_: []), (saving, "shared_tail", lambda chain, *_: len(chain.pieces))
     ),
 }
