@@ -46,7 +46,10 @@ class BackupCare:
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second, while this node leads with a lease."""
-        last = self.rounds.own_last()
+        try:
+            last = self.rounds.own_last()
+        except BackupError:
+            return  # the lease has ended just now
         if last is None or last.keep_ms != self._base.config.remote.backup_keep_ms:
             return  # all backups stay until one was made with this cluster's history and setting
         if last.number != self._collected and now_ms >= self._collect_ms:
