@@ -52,7 +52,7 @@ def test_make_wheels_builds_a_source_distribution_and_a_pure_wheel(tmp_path):
 
 def resolve(platform, python, *options):
     command = [sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--no-header", "--no-annotate", "-"]
-    command += ["--python-platform", platform, "--python-version", python, *options]
+    command += ["--python", sys.executable, "--python-platform", platform, "--python-version", python, *options]
     environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": OLDEST_MACOS}
     required = "\n".join(PROJECT["dependencies"])
     done = subprocess.run(command, input=required, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False)
