@@ -48,7 +48,9 @@ def main(arguments: list[str]) -> int:
         return int(is_required)
     environment = Path(sys.prefix, f"environment-{version}")
     prepare(python, environment)
-    return subprocess.run([environment / "bin/python", "-m", "tests.run", *arguments], cwd=CHECKOUT, check=False).returncode
+    minio = Path(sys.prefix, "minio", "bin")  # where .ci/run puts it; the tests look only in their own environment
+    variables = os.environ | {"PATH": f"{os.environ['PATH']}{os.pathsep}{minio}"}
+    return subprocess.run([environment / "bin/python", "-m", "tests.run", *arguments], cwd=CHECKOUT, env=variables, check=False).returncode
 
 
 if __name__ == "__main__":
