@@ -58,7 +58,7 @@ test-newcomer: $(STAMP)
 test-long: $(STAMP)
 	$(BIN)/python -m pytest -m long
 
-RELEASE_CHECKS := test-long test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
+RELEASE_CHECKS := test-long test-windows test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
 
 # Everything that CI leaves out, for many hours. It goes on after a failure, and lists what failed. Parts that need root, Java or Go say when they are skipped.
 release-check: $(STAMP)
@@ -67,6 +67,10 @@ release-check: $(STAMP)
 	done; \
 	if [ -n "$$failed" ]; then printf "FAILED:$$failed\n"; exit 1; fi; \
 	echo "No check has failed. Search the output for SKIPPED to see what could not run here."
+
+# The tests of tests/systems with a Python for Windows, from a wheel. Needs Wine and micromamba, or says so. TESTS='-k tutorial' selects some.
+test-windows: $(STAMP)
+	$(BIN)/python -m tests.windows.run $(TESTS)
 
 # The property tests with new random examples; elsewhere they are seeded.
 test-random: $(STAMP)
@@ -109,11 +113,15 @@ check-console: web/node_modules/.package-lock.json
 	cd web && npm run --silent check
 endif
 
+PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local)\.py'
+
 # Check format, lint, types, layers and generated code.
 check: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
 	$(BIN)/lint-imports
 	$(BIN)/python -m tools.codec --check
 	$(BIN)/python -m tools.apis_page --check

@@ -218,7 +218,8 @@ if sys.platform == "win32":
     def start_again(follows_parent: bool) -> NoReturn:
         """Windows cannot replace a process. The first one stays, passes on signals, and starts each of the next ones."""
         if os.environ.get(_AGAIN_VARIABLE):
-            sys.exit(_AGAIN_CODE)
+            os._exit(_AGAIN_CODE)
+        signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGINT, lambda *_: None)  # the console sends it to the child, too
         while True:
             child, ready = start_server([sys.executable, *sys.orig_argv[1:]], None, {**os.environ, _AGAIN_VARIABLE: "1"})
@@ -226,7 +227,7 @@ if sys.platform == "win32":
             with ready:
                 code = _wait_for_successor(child)
             if code != _AGAIN_CODE:
-                sys.exit(code)
+                os._exit(code)
 
     def _wait_for_successor(child: Process) -> int:
         signal.signal(signal.SIGTERM, lambda *_: child.terminate())

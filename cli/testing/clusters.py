@@ -20,7 +20,7 @@ from cli.testing.layout import Layout, NodeLayout, Options
 from cli.testing.node import run_test_node
 from wal import system
 
-READY_S = 30.0
+READY_S = 30.0 if processes.LINUX else 120.0  # elsewhere a node is no fork, so it repeats the imports
 RESPONSE_S = 10.0
 STOP_S = 15.0
 LOG_LINES = 15
