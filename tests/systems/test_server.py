@@ -162,6 +162,36 @@ def test_the_services_and_commands_of_a_node(user):
     user.wait_ended(children)
 
 
+def test_a_node_with_a_key_store_runs_tasks_and_restarts_itself(user):
+    def task_ends(path):
+        task = f"/admin/tasks/{user.http(path, {})['id']}"
+        user.wait(path, lambda: user.http(task)["state"] != "running")
+        return user.http(task)
+
+    user.run(*user.command("chronik-server"), "certificates", "create", "localhost,127.0.0.1")
+    listener = {
+        "listeners": f"PLAINTEXT://127.0.0.1:{user.port},SSL://127.0.0.1:{user.port + 2}",
+        "ssl.keystore.location": user.folder / "certificates/nodes/localhost/node.pem",
+        "ssl.keystore.type": "PEM",
+    }
+    node = start(user, "--set=remote.backup_interval=1h", *(f"--kafka-setting={name}={value}" for name, value in listener.items()))
+    create(user, {"Orders": {}})
+    authority = (user.folder / "certificates/ca.pem").read_text()
+    tls = {"bootstrap.servers": f"127.0.0.1:{user.port + 2}", "security.protocol": "SSL", "ssl.ca.pem": authority}
+    assert not write(user, "Orders", filler("secret", 3), **tls)
+    assert task_ends("/admin/verify")["state"] == task_ends("/admin/diagnostics")["state"] == "done"
+    user.http("/admin/backups", {})
+    assert len(user.http("/admin/backups")["backups"]) >= 1
+    for starts in (2, 3):
+        task = f"/admin/tasks/{user.http('/admin/cluster/restart', {})['id']}"
+        user.wait("the restart", lambda starts=starts: user.log.read_text("utf-8").count("Ready after") == starts)
+        user.wait("the end of the task", lambda task=task: user.http(task)["state"] == "done")
+    assert read(user, "Orders") == filler("secret", 3)
+    node.terminate()
+    assert node.wait(60) == 0
+    assert_no_errors(user)
+
+
 @pytest.mark.skipif(system.LINUX, reason="Linux has them")
 @pytest.mark.parametrize("flags", ["start --workers 2", "dev --workers 2", "start --node-id 1 --set cluster.seed_nodes=1@a.invalid:1"])
 def test_workers_and_several_machines_are_refused_at_once(user, flags):

@@ -28,13 +28,15 @@ PREFIX = FOLDER / "wine"
 TEST_TOOLS = ("pytest", "pytest-timeout", "confluent-kafka", "kafka-python")
 ONLY_ON_WINDOWS = ("colorama",)
 """pip evaluates the markers of dependencies for the system on which it runs."""
+SWITCHED_OFF = "winedbg.exe,wbemprox=d"
+"""The debugger would wait after a crash. Wine 8 crashes in the queries of `platform`, which can do without them."""
 NEEDED = {"wine": "apt install --no-install-recommends wine wine64", "micromamba": "see mamba.readthedocs.io", "ld": "apt install binutils"}
 
 
 def wine(*command: str | Path, cwd: Path = FOLDER) -> int:
     """Run a program for Windows. Its output goes through a pipe, because Python cannot use all kinds of files that Wine inherits."""
     libraries = "Z:" + str(BASE / "Library" / "bin").replace("/", "\\")
-    environment = clean_environment(WINEPREFIX=str(PREFIX), WINEDEBUG="-all", WINEDLLOVERRIDES="winedbg.exe=d", WINEPATH=libraries)
+    environment = clean_environment(WINEPREFIX=str(PREFIX), WINEDEBUG="-all", WINEDLLOVERRIDES=SWITCHED_OFF, WINEPATH=libraries)
     options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(["wine", *command], cwd=cwd, env=environment, **options) as process:
         while data := process.stdout.read1():
