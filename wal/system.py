@@ -173,6 +173,8 @@ if sys.platform == "win32":
             os.remove(aside)
 
     def names_in(directory: str) -> list[str]:
+        if os.path.isfile(native_path(directory)):  # the error of `listdir` varies
+            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), directory)
         names = os.listdir(native_path(directory))
         for name in names:
             if name.startswith(_REMOVED):

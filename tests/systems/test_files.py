@@ -60,6 +60,11 @@ def test_threads_read_one_file_at_different_positions(tmp_path):
     assert found == [{bytes([number]) * 4096} for number in range(8)]
 
 
+def test_a_file_contains_no_names(tmp_path):
+    write_durably(fs, f"{tmp_path}/file", b"")
+    assert fs.list(f"{tmp_path}/file") == [] and not fs.exists(f"{tmp_path}/file/format")
+
+
 def test_a_lock_names_its_holder_and_ends_when_it_is_closed(tmp_path):
     lock = fs.lock(f"{tmp_path}/lock")
     with pytest.raises(DataDirectoryError, match=f"process {os.getpid()}"):
