@@ -8,6 +8,7 @@ The pytest plugin imports this module, so it imports only the standard library a
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import signal
@@ -30,6 +31,7 @@ LINUX = sys.platform == "linux"
 POLL_S = 0.1
 """How often to look whether a process has ended, where the system does not tell."""
 KILL: int = getattr(signal, "SIGKILL", 9)
+TERMINAL = "CONIN$" if sys.platform == "win32" else "/dev/tty"
 READY_VARIABLE = "CHRONIK_READY_FD"
 PARENT_VARIABLE = "CHRONIK_PARENT_PID"
 
@@ -65,6 +67,13 @@ def resume(pid: int) -> None:
     import psutil
 
     psutil.Process(pid).resume()
+
+
+def use_utf8() -> None:
+    """Make the standard streams of a command fit for any text. On Windows, pipes and files would get an old code page and CR LF."""
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if sys.platform == "win32" and isinstance(stream, io.TextIOWrapper) and not stream.isatty():
+            stream.reconfigure(encoding="utf-8", errors=stream.errors, newline=None if stream is sys.stdin else "\n")
 
 
 def wait_for_input(seconds: float) -> bool:

@@ -10,8 +10,8 @@ import sys
 from collections.abc import Sequence
 
 from broker.io import interpreter
+from chronik import _processes as processes
 from cli.output import discard_output
-from wal import system
 
 START_FLAGS = {
     "--kafka-port": "kafka_port",
@@ -104,7 +104,7 @@ def _run(arguments: Sequence[str]) -> int:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a command and exit with its code."""
     interpreter.pause_collector()
-    system.use_utf8()
+    processes.use_utf8()
     from cli.config import ConfigError
     from cli.exits import Exit, StartError
 

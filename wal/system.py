@@ -40,7 +40,6 @@ _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
 
 if sys.platform == "win32":
     import ctypes
-    import io
     import msvcrt
     import selectors
     import threading
@@ -49,7 +48,6 @@ if sys.platform == "win32":
     STEADY_CLOCK = 0
     PRIVATE_MEMORY: dict[str, Any] = {}
     NO_TRAPS = os.O_BINARY
-    TERMINAL = "CONIN$"
 
     _READ, _WRITE, _DELETE = 0x8000_0000, 0x4000_0000, 0x1_0000
     _SHARE_ALL = 7
@@ -244,12 +242,6 @@ if sys.platform == "win32":
     def allow_rebinding(listener: socket.socket) -> None:
         """Windows allows it anyway. There the option would take a port that is in use."""
 
-    def use_utf8() -> None:
-        """Pipes and files would get an old code page and CR LF. Consoles have UTF-8 already."""
-        for stream in (sys.stdin, sys.stdout, sys.stderr):
-            if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
-                stream.reconfigure(encoding="utf-8", errors=stream.errors, newline=None if stream is sys.stdin else "\n")
-
     class _Selector(selectors.SelectSelector):
         """`select` takes 512 sockets. More are polled in groups."""
 
@@ -281,7 +273,6 @@ else:
     """Arguments of `mmap.mmap` for memory that is not shared with forks."""
     NO_TRAPS = os.O_NOFOLLOW | os.O_NONBLOCK
     """Flags for a path that someone else has named: follow no link, and wait for no pipe."""
-    TERMINAL = "/dev/tty"
 
     clock_gettime_ns = time.clock_gettime_ns
     open_file = os.open
@@ -376,9 +367,6 @@ else:
     def allow_rebinding(listener: socket.socket) -> None:
         """Let a socket bind a port that only closed connections still use."""
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-
-    def use_utf8() -> None:
-        """Make the standard streams of a command fit for any text. Here the locale decides."""
 
     def _selector() -> selectors.BaseSelector:
         """For any number of sockets."""

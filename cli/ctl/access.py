@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from chronik import _processes as processes
 from chronik._kafka.client.login import Access, Login
 from chronik._kafka.client.values.lines import read_lines
 from chronik._kafka.client.values.path import read_path
@@ -17,7 +18,6 @@ from chronik._kafka.client.values.secret import read_secret, read_token
 from chronik._kafka.client.values.text import bare
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
 from cli.ctl.exits import reading, usage
-from wal import system
 from wal.system import tls_context
 
 PASSWORD = "CHRONIKCTL_PASSWORD"
@@ -107,7 +107,7 @@ def _tls(authorities: str, certificate: str | None) -> ssl.SSLContext:
 def ask_password(question: str) -> str:
     """From a prompt without an echo, also if the standard input has records. Without a terminal, there is nobody to ask."""
     try:
-        Path(system.TERMINAL).open("rb").close()
+        Path(processes.TERMINAL).open("rb").close()
     except OSError:
         raise usage(f"a password is needed; set {PASSWORD}") from None
     return getpass.getpass(question)

@@ -41,7 +41,6 @@ from cli.ctl import (
 )
 from cli.help import help_text
 from cli.output import discard_output
-from wal import system
 
 NAMES = ("kraft-ctl", "chronikctl")
 SECTIONS = {
@@ -155,8 +154,7 @@ recovery.add_to(app)
 
 def main() -> None:
     """Run the command of this process, and exit."""
-    system.use_utf8()
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding == "ascii":  # no locale is set up, and names may have any character
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.startswith(("ascii", "cp")):  # no locale, or a code page of Windows
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
     name = Path(sys.argv[0]).name.removesuffix(".exe")
     name = name if name in NAMES else NAMES[0]
@@ -167,4 +165,7 @@ def main() -> None:
         except BrokenPipeError:
             discard_output()
         return
+    from chronik._processes import use_utf8  # the help does not wait for this import
+
+    use_utf8()
     app(prog_name=name)
