@@ -6,11 +6,13 @@ Checks the flags and what is on this machine. Then the lowest seed leads (`cli.r
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 
 from broker.config import NodeConfig
+from broker.io import allocator
 from broker.metadata.joining.bootstrap import ClusterInfo
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.client.values.moment import read_moment_ms
@@ -19,11 +21,11 @@ from cli.exits import Exit, StartError
 from cli.restoring.creator import Creator
 from cli.restoring.deciding import Request
 from cli.restoring.folder import cluster_of
-from cli.restoring.machine import EXPECTED, Machine, failure_of
+from cli.restoring.machine import BEGIN_AGAIN, EXPECTED, Machine, failure_of
 from cli.restoring.messages import Failure, Wanted
 from cli.restoring.report import Notices, amount, other_origin, say
 from cli.restoring.seeds import Seeds
-from cli.start import check_not_kafkas, check_ports, check_system, has_workers, prepare_directory
+from cli.start import budget_bytes, check_not_kafkas, check_ports, check_system, has_workers, prepare_directory
 
 ASK_SEEDS_S = 1.0
 TELL_S = 3.0
@@ -91,6 +93,7 @@ def _complete(work: Coroutine[None, None, Machine], request: Request) -> None:
         machine = asyncio.run(work)
     except EXPECTED as error:
         raise _as_error(failure_of(error, request.allows_partial)) from error
+    allocator.return_unused(os.environ)  # a supervisor would keep it for good
     if machine.report:
         say(machine.report.rstrip("\n"))
 
@@ -103,6 +106,7 @@ def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
     """The checks of a start come first, because a restore takes long. They also find workers of the old cluster that still run."""
     check_system(config)
     check_not_kafkas(config.data_dir)
+    allocator.tune(os.environ, budget_bytes(config))
     file_modes.restrict_new_files()
     prepare_directory(config)
     if not has_workers(config):
@@ -146,7 +150,8 @@ async def _follow(config: NodeConfig, request: Request) -> Machine:
                 break
             leader = answers[creator]
             is_led = isinstance(leader, ClusterInfo) and leader.restoring
-            notices.waiting([] if is_led else [f"node {creator} leads it; start that node with {request.wanted.flags}"])
+            advice = f"if it has lost its disk, {BEGIN_AGAIN}" if clusters else f"start that node with {request.wanted.flags}"
+            notices.waiting([] if is_led else [f"node {creator} leads it; {advice}"])
             if machine.done_bytes < machine.total_bytes:
                 notices.progress(f"Restoring: this node has {amount(machine.done_bytes, machine.total_bytes)}")
             await _wait(seeds.told, ASK_SEEDS_S)

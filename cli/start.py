@@ -63,7 +63,7 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
             from cli import workers  # slow to import
 
             return workers.run(config, on_ready, follows)
-        allocator.tune(os.environ, _budget_bytes(config))
+        allocator.tune(os.environ, budget_bytes(config))
         prepare_directory(config)
         check_ports(config)
         for warning in file_modes.restrict_existing_files(config):
@@ -131,7 +131,7 @@ def _start_audit_log(config: NodeConfig) -> None:
         raise StartError(Exit.USAGE, text) from error
 
 
-def _budget_bytes(config: NodeConfig) -> int:
+def budget_bytes(config: NodeConfig) -> int:
     return memory_budget_bytes(int_setting(static_settings(config), "queued.max.request.bytes"), WalSettings().memory_limit)
 
 

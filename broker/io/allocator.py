@@ -150,6 +150,13 @@ def surplus(env: Mapping[str, str]) -> Surplus | None:
     return Surplus(lambda: int(mallinfo().fordblks), lambda: trim(0))
 
 
+def return_unused(env: Mapping[str, str]) -> None:
+    """Return all unused memory to the system, once."""
+    trim = _libc(env, "malloc_trim")
+    if trim is not None:
+        trim(0)
+
+
 def return_surplus(env: Mapping[str, str], later: Callable[[float, Callable[[], None]], object]) -> None:
     """Check for surplus memory from now on. `later(seconds, call)` is the loop's `call_later`."""
     found = surplus(env)

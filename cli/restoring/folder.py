@@ -43,9 +43,7 @@ class Folder:
     def save(self, name: str, value: object) -> None:
         """Durable on return."""
         files = RealFileSystem()
-        if not self._path.exists():
-            self._path.mkdir(parents=True)
-            files.sync_directory(str(self._data_dir))
+        files.mkdir(str(self._path))
         data = msgspec.msgpack.encode(value)
         write_durably(files, str(self._path / name), data + crc32c(data).to_bytes(4, "little"))
 

@@ -36,7 +36,7 @@ def _first_line(wanted: Wanted) -> str:
 def other_origin(directory: Path, cluster_id: str, wanted: Wanted) -> str | None:
     """The first line of the directory's report if that is of another restore, "" if it is of this one. None: its cluster was not restored."""
     path = directory / REPORT_FILE
-    text = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+    text = path.read_text(encoding="utf-8-sig", errors="replace") if path.exists() else ""
     named = re.search(r"has become cluster ([0-9a-f]{32})", text)  # 0.3.0 names none
     if not text or (named and named[1] != cluster_id and not is_recovery_of(bytes.fromhex(cluster_id), bytes.fromhex(named[1]))):
         return None
