@@ -25,7 +25,11 @@ def serve_rest_proxy(gateway: Gateway, port: socket.socket, view: ClusterView, c
     async def url() -> str:
         return config.rest_proxy_url
 
+    async def forms() -> str:
+        return config.rest_proxy_forms
+
     gateway.answers["rest_proxy_url"] = url
+    gateway.answers["rest_proxy_forms"] = forms
     _serve(gateway, "REST proxy", port, view, config)
 
 

@@ -311,6 +311,13 @@ class AdminConfig:
         "URL at which consumers reach this node's REST proxy, past any load balancer; empty: that of their request.",
         name="rest_proxy_url",
     )
+    rest_proxy_forms: str = key(
+        Kind.TEXT,
+        "confluent",
+        "Whose values and rules the REST proxy has: those of Confluent's proxy, or those of Chronik 0.3.0.",
+        name="rest_proxy_forms",
+        choices=("confluent", "0.3.0"),
+    )
     token: str = key(Kind.TEXT, "", "Token for changes over the admin API; `config print` does not show it.", secret=True)
     authentication: bool = key(Kind.BOOL, True, "false: everyone who reaches the admin port may change the cluster, without a token.")
     trust_loopback: bool = key(Kind.BOOL, False, "true: programs and proxies on this machine need no token, even with a token or logins.")

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, Protocol
 
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.api import Parsed
+from gateway.registry.formats.json_form import JsonForm
 from gateway.registry.formats.parsing import Parser
 from gateway.registry.framing import after_id, id_of, name_of
 from gateway.registry.schema import LATEST, Schema
@@ -39,9 +40,8 @@ class Decoded(NamedTuple):
 class Codec:
     """Remembers schemas, and ids that are unknown: make one for each command or request."""
 
-    def __init__(self, source: Source, standard: bool = False) -> None:
-        """`standard`: see `Parsed.decode_standard`."""
-        self._standard = standard
+    def __init__(self, source: Source, form: JsonForm = JsonForm.READABLE) -> None:
+        self._form = form
         self._source = source
         self._find = lru_cache(SCHEMAS_MAX)(self._load)
 
@@ -52,7 +52,7 @@ class Codec:
         """`value`: JSON types. `message`: the Protobuf type, by default the first. Raises DataError, which names the field, or RegistryError."""
         _, parsed = self._schema(schema_id)
         try:
-            return b"\0" + schema_id.to_bytes(4) + parsed.encode(value, message)
+            return b"\0" + schema_id.to_bytes(4) + parsed.encode(value, message, self._form)
         except RecursionError:
             raise DataError(_TOO_DEEP) from None
         except UnicodeError as error:
@@ -70,7 +70,7 @@ class Codec:
             return None
         schema, parsed = self._schema(name_of(schema_id))
         try:
-            value, message = (parsed.decode_standard if self._standard else parsed.decode)(after_id(schema_id, schema.schema_type, header, data))
+            value, message = parsed.decode(after_id(schema_id, schema.schema_type, header, data), self._form)
         except RecursionError:
             raise DataError(_TOO_DEEP) from None
         return Decoded(value, schema, message)

@@ -13,10 +13,11 @@ from broker.security.acls import ANONYMOUS
 from gateway.node import Caller, Node, Refused
 from gateway.rest import consumers, metadata, produce_v2, produce_v3
 from gateway.rest.bodies import PLAIN, V2, answer
-from gateway.rest.browsers import refuse_pages
+from gateway.rest.browsers import refuse_pages, would_keep_password
 from gateway.rest.errors import EXPECTED, RestError, translate
 from gateway.rest.instances import Instances
 from gateway.rest.threads import Threads
+from gateway.rest.v3 import cluster, configs, groups, topics
 from gateway.rest.writing import Writers
 
 LOGIN_S = 1.0
@@ -25,16 +26,18 @@ LOGIN_S = 1.0
 
 def create_app(node: Node) -> ASGIApp:
     routes = [*produce_v2.routes, *produce_v3.routes, *consumers.routes, *metadata.routes]
+    routes += [*cluster.routes, *configs.routes, *topics.routes, *groups.routes]
     app = Starlette(routes=routes, exception_handlers=dict.fromkeys((*EXPECTED, Exception), _answer_error))
     threads = Threads()
     app.state.node = node
+    app.state.has_old_forms = node.ask("rest_proxy_forms") == "0.3.0"
     app.state.threads = threads
     app.state.writers = Writers(node)
     app.state.instances = Instances(threads)
     callers = _Callers(node, threads)
 
     async def identified(scope: Scope, receive: Receive, send: Send) -> None:
-        request = Request(scope)
+        request = Request({**scope, "app": app})
         try:
             caller = await callers.identify(request)
         except (RestError, Refused) as error:
@@ -70,5 +73,7 @@ async def _answer_error(request: Request, cause: Exception) -> Response:
     error = translate(cause)
     response = answer({"error_code": error.code, "message": str(error)}, PLAIN if "/v3/" in request.scope["path"] else V2, error.status)
     if error.status == 401:
-        response.headers["WWW-Authenticate"] = "Bearer"  # a browser would keep the password of "Basic"
+        if not request.app.state.has_old_forms and not would_keep_password(request.headers):
+            response.headers.append("WWW-Authenticate", 'Basic realm="Chronik", charset="UTF-8"')  # Java and .NET send a password only then
+        response.headers.append("WWW-Authenticate", "Bearer")
     return response

@@ -19,6 +19,7 @@ MEDIA_TYPE = re.compile(r"application/(?:json|vnd\.kafka(?:\.(binary|json|avro|j
 _OUTSIDE, _INSIDE = re.compile(rb'["{}]'), re.compile(rb'["\\]')
 
 Int32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+Topic = Annotated[str, msgspec.Meta(pattern=r"^[a-zA-Z0-9._-]{1,249}\Z")]
 Shape = TypeVar("Shape")
 
 

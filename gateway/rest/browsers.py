@@ -37,6 +37,11 @@ class Programs:
             raise RestError(Code.DENIED, text)
 
 
+def would_keep_password(headers: Mapping[str, str]) -> bool:
+    """A browser that is asked for a password sends it again for any page. PowerShell only looks like one."""
+    return _may_be_browser(headers) and "PowerShell/" not in headers.get("user-agent", "")
+
+
 def _program(headers: Mapping[str, str]) -> tuple[str, str]:
     return headers.get("user-agent", ""), headers.get("host", "")
 

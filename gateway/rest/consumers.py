@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from functools import partial
 from secrets import token_hex
 from typing import Annotated, Any
@@ -19,15 +20,13 @@ from chronik._kafka.client.assignment import Polled
 from chronik._kafka.client.groups import Committed
 from chronik._kafka.client.offsets import EARLIEST, LATEST, Place
 from gateway.registry.errors import DataError
-from gateway.rest.bodies import BODY_BYTES_MAX, MEDIA_TYPE, Int32, answer, parse, read
+from gateway.rest.bodies import BODY_BYTES_MAX, MEDIA_TYPE, Int32, Topic, answer, parse, read
 from gateway.rest.errors import Code, RestError
 from gateway.rest.formats import Converter
 from gateway.rest.instances import Instance, Name, Settings
 
 POLL_MS_MAX = 60_000
 _INSTANCE = "/consumers/{group}/instances/{instance}"
-
-Topic = Annotated[str, Meta(pattern=r"^[a-zA-Z0-9._-]{1,249}\Z")]
 
 
 class _Partition(Struct):
@@ -50,6 +49,14 @@ class _Partitions(Struct):
 
 class _Offsets(Struct, forbid_unknown_fields=True):
     offsets: list[_Offset] | None = None
+
+
+class _Timestamp(_Partition):
+    timestamp: Annotated[datetime, Meta(tz=True)]
+
+
+class _Positions(_Offsets):
+    timestamps: list[_Timestamp] | None = None
 
 
 class _Subscription(Struct):
@@ -85,6 +92,9 @@ async def delete(request: Request) -> Response:
 
 def _subscribe(instance: Instance, body: bytes) -> None:
     wanted = parse(body, _Subscription)
+    if wanted.topics == [] and not wanted.topic_pattern:
+        instance.consumer.unsubscribe()
+        return
     if bool(wanted.topics) == bool(wanted.topic_pattern):
         raise RestError(Code.ILLEGAL_STATE, "Send either topics or topic_pattern")
     try:
@@ -134,10 +144,13 @@ def _committed(instance: Instance, body: bytes) -> Any:
 
 
 def _seek(instance: Instance, body: bytes) -> None:
-    given = parse(body, _Offsets).offsets or []
-    if any(one.offset < 0 for one in given):
+    given = parse(body, _Positions)
+    offsets = {one.place: one.offset for one in given.offsets or ()}
+    if any(offset < 0 for offset in offsets.values()):
         raise RestError(Code.INVALID, "An offset must not be negative; use positions/beginning or positions/end")
-    instance.consumer.seek({one.place: one.offset for one in given})
+    instance.consumer.seek(offsets)
+    if given.timestamps:
+        instance.consumer.seek_to({one.place: max(0, round(1000 * one.timestamp.timestamp())) for one in given.timestamps})
 
 
 def _seek_to(end: int, instance: Instance, body: bytes) -> None:
@@ -155,11 +168,12 @@ async def records(request: Request) -> Response:
         media_type, accepted = f"application/vnd.kafka.{instance.format}.v2+json", set(MEDIA_TYPE.findall(request.headers.get("accept", "")))
         if accepted and not accepted & {"", instance.format}:
             raise RestError(Code.OTHER_FORMAT, f"The consumer has the format {instance.format}; send Accept: {media_type}")
-        timeout_ms = min(instance.timeout_ms if poll.timeout < 0 else poll.timeout, POLL_MS_MAX)
+        is_default = poll.timeout < 0 or (poll.timeout == 0 and not request.app.state.has_old_forms)
+        timeout_ms = min(instance.timeout_ms if is_default else poll.timeout, POLL_MS_MAX)
         bytes_max = poll.max_bytes if 0 < poll.max_bytes < BODY_BYTES_MAX else BODY_BYTES_MAX
         instance.awaits_first_poll = False
         found = await instance.call(instance.consumer.peek, timeout_ms / 1000, instance.records_max, bytes_max)
-        rows = await instance.call(_rows, Converter(request.app.state.node, request.user), instance.format, found)
+        rows = await instance.call(_rows, Converter.of(request), instance.format, found)
         response = answer(rows, media_type)
         if rows and not await request.is_disconnected():
             await instance.call(instance.consumer.advance, found[: len(rows)])

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from chronik._kafka.client.client import Client
 from chronik._kafka.client.consumer import READ_COMMITTED
@@ -50,6 +50,9 @@ class Settings(Struct, rename=lambda name: name.replace("_", "."), forbid_unknow
     fetch_min_bytes: int | None = None
     max_poll_records: Annotated[int, Meta(ge=1)] | None = None
     consumer_request_timeout_ms: Int32 | None = None
+    response_min_bytes: int | None = field(default=None, name="responseMinBytes")
+    request_wait_ms: Int32 | None = field(default=None, name="requestWaitMs")
+    """Confluent's older names of fetch.min.bytes and consumer.request.timeout.ms."""
 
 
 class Name(NamedTuple):
@@ -66,7 +69,7 @@ class Instance:
         self.format = (settings.format or "binary").lower()
         if self.format not in ("binary", "json", "avro", "jsonschema", "protobuf"):
             raise RestError(Code.CONSUMER_SETTINGS, "The format must be binary, json, avro, jsonschema or protobuf")
-        self.timeout_ms = settings.consumer_request_timeout_ms or 1_000
+        self.timeout_ms = settings.consumer_request_timeout_ms or settings.request_wait_ms or 1_000
         self.records_max = min(settings.max_poll_records or POLL_RECORDS_MAX, POLL_RECORDS_MAX)
         self.lock = asyncio.Lock()
         self.expiry: asyncio.TimerHandle | None = None
@@ -123,7 +126,7 @@ def _consumer_settings(group: str, settings: Settings) -> ConsumerSettings:
         reset=_RESETS[settings.auto_offset_reset or "latest"],
         isolation=READ_COMMITTED if settings.isolation_level == "read_committed" else 0,
         auto_commit_s=AUTO_COMMIT_S if commits_itself else None,
-        fetch_bytes_min=min(max(settings.fetch_min_bytes or 1, 1), FETCH_BYTES),
+        fetch_bytes_min=min(max(settings.fetch_min_bytes or settings.response_min_bytes or 1, 1), FETCH_BYTES),
         fetch_bytes_max=FETCH_BYTES,
     )
 

@@ -1,4 +1,4 @@
-"""Brokers, topics, partitions and the id of the cluster."""
+"""Brokers, topics and partitions, as API v2 describes them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from starlette.routing import Route
 
 from chronik._kafka.client import offsets, topics
 from chronik._kafka.client.client import Client
-from gateway.rest.bodies import PLAIN, V2, answer
+from gateway.rest.bodies import answer
 from gateway.rest.errors import Code, RestError
 from gateway.rest.threads import in_thread
 
@@ -45,37 +45,23 @@ def _offsets(client: Client, topic: str, partition: int) -> Any:
     return {name: offsets.list_offsets(client, {(topic, partition): end})[topic, partition] for name, end in ends.items()}
 
 
-def _cluster(client: Client, cluster: str | None = None) -> Any:
-    own = client.cluster_id or client.metadata([]).cluster_id
-    if cluster not in (None, own):
-        raise RestError(Code.NOT_FOUND, f"Cluster {cluster} not found; the id of this one is {own}")
-    return {"kind": "KafkaCluster", "cluster_id": own}
-
-
-def check_cluster(request: Request) -> None:
-    with request.app.state.writers.borrow(request.user) as writer:
-        _cluster(writer.client, request.path_params["cluster"])
-
-
-def _get(path: str, find: Callable[..., Any], media_type: str = V2) -> Route:
+def _get(path: str, find: Callable[..., Any], methods: tuple[str, ...] = ("GET",)) -> Route:
     def look_up(request: Request) -> Response:
         with request.app.state.writers.borrow(request.user) as writer:
-            return answer(find(writer.client, **request.path_params), media_type)
+            return answer(find(writer.client, **request.path_params))
 
     async def respond(request: Request) -> Response:
         return await in_thread(request, look_up, request)
 
-    return Route(path, respond)
+    return Route(path, respond, methods=methods)
 
 
 routes = [
-    _get("/", lambda client: {}),
+    _get("/", lambda client: {}, ("GET", "POST")),
     _get("/brokers", lambda client: {"brokers": sorted(one.node_id for one in client.metadata([]).brokers)}),
     _get("/topics", lambda client: sorted(one.name for one in client.metadata().topics if not one.is_internal)),
     _get("/topics/{topic}", _topic),
     _get("/topics/{topic}/partitions", _partitions),
     _get("/topics/{topic}/partitions/{partition:int}", _partition),
     _get("/topics/{topic}/partitions/{partition:int}/offsets", _offsets),
-    _get("/v3/clusters", lambda client: {"kind": "KafkaClusterList", "data": [_cluster(client)]}, PLAIN),
-    _get("/v3/clusters/{cluster}", _cluster, PLAIN),
 ]

@@ -53,15 +53,22 @@ async def produce(request: Request) -> Response:
 def _produce(request: Request, form: str, data: bytes) -> Response:
     topic = request.path_params["topic"]
     body = (_copyable(data) if form == "json" else None) or parse(data, _Body)
-    converter = Converter(request.app.state.node, request.user)
+    converter = Converter.of(request)
     key_id, keys = _encode(converter, body, topic, form, "key")
     value_id, values = _encode(converter, body, topic, form, "value")
-    now_ms, in_path = round(1000 * time.time()), request.path_params.get("partition")
+    now_ms = round(1000 * time.time())
     records = [Record(0, now_ms, key, value) for key, value in zip(keys, values, strict=True)]
     with request.app.state.writers.borrow(request.user) as writer:
-        outcomes = writer.write(topic, records, [one.partition if in_path is None else in_path for one in body.records])
+        outcomes = writer.write(topic, records, _partitions(request, body))
     denied = any(isinstance(one, RestError) and one.code == Code.DENIED for one in outcomes)
     return answer({"offsets": list(map(_shown, outcomes)), "key_schema_id": key_id, "value_schema_id": value_id}, status=403 if denied else 200)
+
+
+def _partitions(request: Request, body: _Body) -> list[int | None]:
+    in_path: int | None = request.path_params.get("partition")
+    if in_path is not None and request.app.state.has_old_forms:
+        return [in_path] * len(body.records)
+    return [in_path if one.partition is None else one.partition for one in body.records]
 
 
 def _copyable(data: bytes) -> _RawBody | None:
@@ -81,6 +88,8 @@ def _encode(converter: Converter, body: _Body, topic: str, form: str, part: str)
         return None, [None if one == _NULL else bytes(one) for one in values]
     if form in SCHEMA_TYPES:
         schema_id, text = getattr(body, f"{part}_schema_id"), getattr(body, f"{part}_schema")
+        if schema_id is not None and not converter.has_old_forms:
+            converter.by_id(schema_id, topic, part)
         if schema_id is None and text:
             schema_id = converter.register(f"{topic}-{part}", form, text).id
         if schema_id is None and any(one is not None for one in values):

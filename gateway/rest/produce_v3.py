@@ -22,8 +22,8 @@ from gateway.registry.schema import LATEST, Schema
 from gateway.rest.bodies import PLAIN, Int32, Splitter, answer, format_of, parse, read
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.formats import FORMAT_OF_TYPE, SCHEMA_TYPES, Converter
-from gateway.rest.metadata import check_cluster
 from gateway.rest.threads import in_thread
+from gateway.rest.v3.calls import check_cluster
 from gateway.rest.writing import Outcome
 
 _STRATEGIES = {"TOPIC_NAME": BY_TOPIC, "RECORD_NAME": BY_RECORD, "TOPIC_RECORD_NAME": BY_TOPIC_AND_RECORD}
@@ -67,7 +67,7 @@ class _Group:
     def __init__(self, request: Request) -> None:
         self._request = request
         self._topic = request.path_params["topic"]
-        self._converter = Converter(request.app.state.node, request.user)
+        self._converter = Converter.of(request)
         self._schemas: dict[tuple[str, _Part], Schema] = {}
 
     def produce(self, bodies: list[bytes]) -> list[Report]:
@@ -120,15 +120,17 @@ class _Group:
         return data
 
     def _schema(self, name: str, form: str, part: _Part) -> Schema:
-        registry, strategy, record_name = self._converter.registry, _STRATEGIES[part.subject_name_strategy or "TOPIC_NAME"], ""
+        converter = self._converter
+        strategy = _STRATEGIES[part.subject_name_strategy] if part.subject_name_strategy else None
         if part.schema_id is not None:
-            return registry.by_id(part.schema_id, part.subject or f"{self._topic}-{name}")
-        if part.schema and not form:
+            return converter.by_id(part.schema_id, self._topic, name, part.subject, strategy)
+        if not part.schema:
+            subject = part.subject or subject_name(strategy or BY_TOPIC, self._topic, name, "")
+            return converter.registry.version(subject, part.schema_version or LATEST)
+        if not form:
             raise DataError("a schema needs the type AVRO, JSONSCHEMA or PROTOBUF")
-        if part.schema and strategy != BY_TOPIC:
-            record_name, _ = registry.parser.parse(Schema(schema=part.schema, schema_type=SCHEMA_TYPES[form])).record_name(b"\0")
-        subject = part.subject or subject_name(strategy, self._topic, name, record_name)
-        return self._converter.register(subject, form, part.schema) if part.schema else registry.version(subject, part.schema_version or LATEST)
+        schema = Schema(schema=part.schema, schema_type=SCHEMA_TYPES[form])
+        return converter.register(part.subject or converter.subject(schema, strategy or BY_TOPIC, self._topic, name), form, part.schema)
 
 
 def _report(outcome: Outcome, fields: Report) -> Report:

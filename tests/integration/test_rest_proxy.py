@@ -144,6 +144,8 @@ def test_logins_acls_and_tls_apply(tmp_path):
         ):
             assert not transcript(line, bootstrap_servers=cluster.bootstrap, user="admin", password="secret").startswith("exit")
         assert http.get("/topics").status_code == http.get("/topics", auth=("ann", "wrong")).status_code == 401
+        for agent, schemes in (("Java/17", ["Basic", "Bearer"]), ("Mozilla/5.0 PowerShell/7", ["Basic", "Bearer"]), ("Mozilla/5.0", ["Bearer"])):
+            assert [one.split()[0] for one in http.get("/", headers={"User-Agent": agent}).headers.get_list("www-authenticate")] == schemes
         http.auth = "admin", "secret"
         assert produce(http, "orders", "json", 1)["offsets"][0]["offset"] == 0
         uri = subscribe(http, "orders", "json")
@@ -152,3 +154,16 @@ def test_logins_acls_and_tls_apply(tmp_path):
         assert produce(http, "pay", "json", 1)["error_code"] == 40301
         assert http.get(f"{uri}/records").json()["error_code"] == 40403
         assert http.get(subscribe(http, "orders", "json") + "/records").json()["error_code"] == 40301
+        cluster = http.get("/v3/clusters").json()["data"][0]["metadata"]["self"]
+        assert [one["topic_name"] for one in http.get(f"{cluster}/topics").json()["data"]] == ["orders"]
+        assert http.get(f"{cluster}/consumer-groups").json()["data"] == []
+        for method, path, body in (
+            ("POST", "topics", {"topic_name": "new"}),
+            ("DELETE", "topics/orders", None),
+            ("PATCH", "topics/orders", {"partitions_count": 9}),
+            ("GET", "topics/orders/configs", None),
+            ("PUT", "topics/orders/configs/retention.ms", {"value": "1"}),
+            ("PUT", "broker-configs/super.users", {"value": "User:ann"}),
+            ("GET", "consumer-groups/orders/lags", None),
+        ):
+            assert http.request(method, f"{cluster}/{path}", json=body).json()["error_code"] == 40301, path

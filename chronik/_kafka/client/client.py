@@ -13,7 +13,7 @@ from chronik._kafka.client.connection import OPEN, Connection, UnansweredError
 from chronik._kafka.client.errors import RETRIABLE, RefusedError, UnknownResultError, UnreachableError, check
 from chronik._kafka.client.login import Access
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated import find_coordinator
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 
 RETRY_S = 0.1
@@ -177,7 +177,12 @@ class Client:
 
     def coordinator(self, group: str) -> Connection:
         """A connection to the coordinator of a group. Call it inside `retry`."""
-        request = find_coordinator.FindCoordinatorRequest(key=group, key_type=0)
-        found = self.any().ask(request, find_coordinator.FindCoordinatorResponse, 3)
-        check(found.error_code, f"coordinator of group {group}", found.error_message)
+        found = self.find_coordinator(group)
         return self._connect(self._address(found.node_id, found.host, found.port))
+
+    def find_coordinator(self, group: str) -> FindCoordinatorResponse:
+        """Call it inside `retry`."""
+        request = FindCoordinatorRequest(key=group, key_type=0)
+        found = self.any().ask(request, FindCoordinatorResponse, 3)
+        check(found.error_code, f"coordinator of group {group}", found.error_message)
+        return found

@@ -31,7 +31,7 @@ class NoOffsetError(ValueError):
     """An offset cannot be moved, because the group has none."""
 
 
-def all_groups(client: Client) -> tuple[list[Row], list[int]]:
+def all_groups(client: Client, with_protocol: bool = False) -> tuple[list[Row], list[int]]:
     """Groups with the broker that coordinates them, and the coordinators that do not respond: their groups are missing until others take over."""
     client.metadata([])
     found: list[Row] = []
@@ -43,6 +43,7 @@ def all_groups(client: Client) -> tuple[list[Row], list[int]]:
             continue
         found += [
             {"group": group.group_id, "state": group.group_state or None, "type": group.group_type or "classic", "coordinator": node}
+            | ({"protocol_type": group.protocol_type} if with_protocol else {})
             for group in listed
         ]
     if silent:

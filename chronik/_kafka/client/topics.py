@@ -64,13 +64,7 @@ def create(client: Client, name: str, partitions: int, replicas: int, config: Ma
     """Create a topic; -1 stands for the broker's default. Returns its summary when all its partitions have leaders."""
     configs = [create_topics.CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
     topic = create_topics.CreatableTopic(name=name, num_partitions=partitions, replication_factor=replicas, assignments=[], configs=configs)
-    request = create_topics.CreateTopicsRequest(topics=[topic], timeout_ms=client.timeout_ms)
-
-    def attempt() -> None:
-        answer = client.controller().ask(request, create_topics.CreateTopicsResponse).topics[0]
-        check(answer.error_code, f"create topic {name}", answer.error_message)
-
-    client.retry(attempt, repeatable=False)
+    request_creation(client, topic)
 
     def known() -> Row:
         found = client.metadata([name]).topics[0]
@@ -79,6 +73,18 @@ def create(client: Client, name: str, partitions: int, replicas: int, config: Ma
         return summary(found)
 
     return client.retry(known)
+
+
+def request_creation(client: Client, topic: create_topics.CreatableTopic, validate_only: bool = False) -> create_topics.CreatableTopicResult:
+    """Does not wait for leaders."""
+    request = create_topics.CreateTopicsRequest(topics=[topic], timeout_ms=client.timeout_ms, validate_only=validate_only)
+
+    def attempt() -> create_topics.CreatableTopicResult:
+        answer = client.controller().ask(request, create_topics.CreateTopicsResponse).topics[0]
+        check(answer.error_code, f"create topic {topic.name}", answer.error_message)
+        return answer
+
+    return client.retry(attempt, repeatable=False)
 
 
 def add_partitions(client: Client, name: str, count: int) -> None:
@@ -115,36 +121,41 @@ ALL_BROKERS = "all"
 
 def settings(client: Client, kind: str, name: str) -> list[Row]:
     """All settings of a topic or broker: name, value, source, whether somebody has set it (`changed`)."""
+    return [
+        {
+            "name": config.name,
+            "value": None if config.is_sensitive else config.value,
+            "source": _SOURCES.get(config.config_source, "unknown"),
+            "changed": config.config_source not in _DEFAULTS,
+            "read_only": config.read_only,
+        }
+        for config in describe_settings(client, kind, name)
+    ]
+
+
+def describe_settings(client: Client, kind: str, name: str, with_synonyms: bool = False) -> list[describe_configs.DescribeConfigsResourceResult]:
+    """The settings as the broker describes them, by name."""
     resource = describe_configs.DescribeConfigsResource(
         resource_type=RESOURCES[kind], resource_name=_resource_name(kind, name), configuration_keys=None
     )
-    request = describe_configs.DescribeConfigsRequest(resources=[resource])
+    request = describe_configs.DescribeConfigsRequest(resources=[resource], include_synonyms=with_synonyms)
 
-    def attempt() -> list[Row]:
+    def attempt() -> list[describe_configs.DescribeConfigsResourceResult]:
         found = _place(client, kind, name).ask(request, describe_configs.DescribeConfigsResponse).results[0]
         check(found.error_code, f"settings of {kind} {name}", found.error_message)
-        return [
-            {
-                "name": config.name,
-                "value": None if config.is_sensitive else config.value,
-                "source": _SOURCES.get(config.config_source, "unknown"),
-                "changed": config.config_source not in _DEFAULTS,
-                "read_only": config.read_only,
-            }
-            for config in sorted(found.configs, key=lambda config: config.name)
-        ]
+        return sorted(found.configs, key=lambda config: config.name)
 
     return client.retry(attempt)
 
 
-def change_settings(client: Client, kind: str, name: str, new: Mapping[str, str], unset: Iterable[str] = ()) -> None:
+def change_settings(client: Client, kind: str, name: str, new: Mapping[str, str], unset: Iterable[str] = (), validate_only: bool = False) -> None:
     """Set and unset settings of a topic or broker. All or none are changed."""
     configs = [incremental_alter_configs.AlterableConfig(name=key, config_operation=SET, value=value) for key, value in new.items()]
     configs += [incremental_alter_configs.AlterableConfig(name=key, config_operation=DELETE, value=None) for key in unset]
     resource = incremental_alter_configs.AlterConfigsResource(
         resource_type=RESOURCES[kind], resource_name=_resource_name(kind, name), configs=configs
     )
-    request = incremental_alter_configs.IncrementalAlterConfigsRequest(resources=[resource])
+    request = incremental_alter_configs.IncrementalAlterConfigsRequest(resources=[resource], validate_only=validate_only)
 
     def attempt() -> None:
         found = _place(client, kind, name).ask(request, incremental_alter_configs.IncrementalAlterConfigsResponse).responses[0]

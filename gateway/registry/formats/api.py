@@ -8,6 +8,7 @@ from typing import Any, Self
 import msgspec
 
 from gateway.registry.errors import invalid_schema
+from gateway.registry.formats.json_form import JsonForm
 
 SCHEMA_BYTES_MAX = 1_000_000
 DEPTH_MAX = 100
@@ -44,16 +45,12 @@ class Parsed(ABC):
         """Why this schema cannot read all data of `writer`; each reason names its field. `lenient`: the policy for JSON Schema."""
 
     @abstractmethod
-    def encode(self, value: Any, message: str | None) -> bytes:
+    def encode(self, value: Any, message: str | None, form: JsonForm = JsonForm.READABLE) -> bytes:
         """Encode JSON types; the result follows the schema id in a record. `message`: a type of Protobuf. Raises DataError."""
 
     @abstractmethod
-    def decode(self, data: bytes) -> tuple[Any, str | None]:
+    def decode(self, data: bytes, form: JsonForm = JsonForm.READABLE) -> tuple[Any, str | None]:
         """The reverse of `encode`."""
-
-    def decode_standard(self, data: bytes) -> tuple[Any, str | None]:
-        """Like `decode`, for programs that expect Avro's own JSON: it names the type of an optional value, too."""
-        return self.decode(data)
 
     def validate(self, data: bytes) -> None:
         """Raise DataError unless the data that follows the schema id fits this schema."""

@@ -17,6 +17,7 @@ from gateway.registry.formats.avro_compatibility import Resolution
 from gateway.registry.formats.avro_rewriting import definitions, inlined, without_invalid_decimals
 from gateway.registry.formats.avro_spelling import normalize, without_comments
 from gateway.registry.formats.avro_types import NAMED, Names, branches, name_of, resolve
+from gateway.registry.formats.json_form import JsonForm
 
 _NAME = re.compile(r"[^\W\d]\w*")
 
@@ -49,7 +50,8 @@ class AvroSchema(Parsed):
         return bool(is_text) and word not in f"{self.resolved().lower()} true false null nan -infinity"
 
     def record_name(self, data: bytes) -> tuple[str, int]:
-        return self.root.get("name", "") if isinstance(self.root, dict) else "", 0
+        """A type without a name has that of its kind, such as "string", as in Confluent's serializers. A union has none."""
+        return "" if isinstance(self.root, list) else name_of(resolve(self.root, self.names)), 0
 
     def check_new(self) -> None:
         self._check(self.root, "the schema")
@@ -80,14 +82,11 @@ class AvroSchema(Parsed):
     def problems_reading(self, writer: Self, lenient: bool) -> list[str]:
         return Resolution(self.names, writer.names).problems(self.root, writer.root)
 
-    def encode(self, value: Any, message: str | None) -> bytes:
-        return avro_data.encode(value, self.root, self.names)
+    def encode(self, value: Any, message: str | None, form: JsonForm = JsonForm.READABLE) -> bytes:
+        return avro_data.encode(value, self.root, self.names, form)
 
-    def decode(self, data: bytes) -> tuple[Any, None]:
-        return avro_data.decode(data, self.root, self.names), None
-
-    def decode_standard(self, data: bytes) -> tuple[Any, None]:
-        return avro_data.decode(data, self.root, self.names, name_branches=True), None
+    def decode(self, data: bytes, form: JsonForm = JsonForm.READABLE) -> tuple[Any, None]:
+        return avro_data.decode(data, self.root, self.names, form), None
 
 
 def _check_name(name: str) -> None:

@@ -1,12 +1,13 @@
-"""Converts between Avro data and JSON types, without loss.
+"""Converts between Avro data and JSON types.
 
-This is Avro's JSON encoding, except that an optional value is not wrapped in its type's name and a decimal is its digits. fastavro reads and writes
-the primitives. Its own walk has no limits: five bytes can be an array of a billion nulls.
+This is Avro's JSON encoding, with the changes of a `JsonForm`. fastavro reads and writes the primitives. Its own walk has no limits: five bytes
+can be an array of a billion nulls.
 """
 
 from __future__ import annotations
 
 import math
+import re
 import struct
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from io import BytesIO
@@ -19,33 +20,36 @@ from chronik._kafka.client import exact_json
 from gateway.registry.errors import DataError
 from gateway.registry.formats.api import Budget
 from gateway.registry.formats.avro_types import Names, Type, branches, name_of, resolve
-from gateway.registry.formats.floats import exact_float, shortest_single
+from gateway.registry.formats.floats import exact_float, nearest_float, shortest_single
+from gateway.registry.formats.json_form import JsonForm
 
 VALUES_MAX = 2_000_000
 DIGITS_MAX = 1000
+LONG_DIGITS_MAX = 19
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+_DECIMAL_TEXT = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 _Decoder: Any = BinaryDecoder
 _Encoder: Any = BinaryEncoder
 
 
-def decode(data: bytes, schema: Any, names: Names, name_branches: bool = False) -> Any:
+def decode(data: bytes, schema: Any, names: Names, form: JsonForm) -> Any:
     if schema == "bytes":  # serializers write these without their length
         return data.decode("latin-1")
     try:
-        return _Reader(data, names, name_branches).read_all(schema)
+        return _Reader(data, names, form).read_all(schema)
     except (EOFError, ValueError, TypeError, IndexError, ArithmeticError, struct.error) as error:
         raise DataError(f"it is not Avro of this schema ({str(error) or 'it ends too early'})") from None
 
 
-def encode(value: Any, schema: Any, names: Names) -> bytes:
-    writer = _Writer(names)
+def encode(value: Any, schema: Any, names: Names, form: JsonForm) -> bytes:
+    writer = _Writer(names, form)
     writer.write(value, schema, "$", False)
     return bytes(value, "latin-1") if schema == "bytes" else writer.output.getvalue()
 
 
 def is_default(value: Any, schema: Any, names: Names) -> bool:
     try:
-        _Writer(names).write(value, schema, "$", True)
+        _Writer(names, JsonForm.READABLE).write(value, schema, "$", True)
     except (DataError, RecursionError):
         return False
     return True
@@ -61,8 +65,8 @@ def _is_wrapped(choices: list[Type]) -> bool:
 
 
 class _Reader:
-    def __init__(self, data: bytes, names: Names, name_branches: bool) -> None:
-        self._name_branches = name_branches
+    def __init__(self, data: bytes, names: Names, form: JsonForm) -> None:
+        self._form = form
         self._data = data
         self._input = BytesIO(data)
         self._decoder = _Decoder(self._input)
@@ -73,6 +77,8 @@ class _Reader:
         value = self.read(schema)
         if left := len(self._data) - self._input.tell():
             raise ValueError(f"{left} of its bytes are left over")
+        if self._form is JsonForm.STANDARD and isinstance(schema, list) and value is not None:
+            (value,) = value.values()  # Confluent's proxy sees only the value of a union that is the whole schema
         return value
 
     def read(self, schema: Any) -> Any:
@@ -85,7 +91,8 @@ class _Reader:
                 choices = branches(schema, self._names)
                 chosen = choices[self._size()]
                 value = self.read(chosen)
-                return {name_of(chosen): value} if value is not None and (self._name_branches or _is_wrapped(choices)) else value
+                is_named = self._form is not JsonForm.READABLE or _is_wrapped(choices)
+                return {name_of(chosen): value} if value is not None and is_named else value
             case "array":
                 return [self.read(schema["items"]) for count in iter(self._block, 0) for _ in range(count)]
             case "map":
@@ -96,7 +103,7 @@ class _Reader:
                 return self._decoder.read_fixed(self._size()).decode()
             case "bytes" | "fixed":
                 data = self._decoder.read_fixed(schema["size"] if schema["type"] == "fixed" else self._size())
-                if _is_decimal(schema):
+                if _is_decimal(schema) and self._form is not JsonForm.STANDARD:
                     return format(Decimal(f"{int.from_bytes(data, signed=True)}e-{schema.get('scale', 0)}"), "f")
                 return data.decode("latin-1")
             case "int" | "long":
@@ -130,7 +137,8 @@ class _Reader:
 
 
 class _Writer:
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: Names, form: JsonForm) -> None:
+        self._is_standard = form is JsonForm.STANDARD
         self.output = BytesIO()
         self._encoder = _Encoder(self.output)
         self._names = names
@@ -154,8 +162,13 @@ class _Writer:
                 self.write(item, schema["values" if kind == "map" else "items"], f"{path}[{key}]", default)
             self._encoder.write_long(0)
         elif kind in ("float", "double") and not default and isinstance(value, int | float | Decimal) and not isinstance(value, bool):
-            self._scalar(exact_float(value, kind, path), schema, default)
+            self._scalar((nearest_float if self._is_standard else exact_float)(value, kind, path), schema, default)
+        elif self._is_standard and kind in ("int", "long") and _is_whole(value):
+            self.write(int(value), schema, path, default)
         else:
+            if self._is_standard and not default and _is_decimal_as_text(value, schema):
+                advice = "send its bytes as a text or its value as a number, or set rest_proxy_forms to 0.3.0"
+                raise DataError(f'{path}: the bytes of the text "{value[:60]}" exceed the precision of the decimal; {advice}')
             try:
                 self._scalar(value, schema, default)
             except (ValueError, TypeError, ArithmeticError):
@@ -176,7 +189,8 @@ class _Writer:
         elif kind == "enum":
             self._encoder.write_long(schema["symbols"].index(value))
         elif kind in ("bytes", "fixed"):
-            data = _decimal_bytes(value, schema) if _is_decimal(schema) and not default else bytes(value, "latin-1")
+            is_bytes = default or not _is_decimal(schema) or (self._is_standard and isinstance(value, str))
+            data = bytes(value, "latin-1") if is_bytes else _decimal_bytes(value, schema)
             if kind == "fixed" and len(data) != schema["size"]:
                 raise ValueError
             (self._encoder.write_fixed if kind == "fixed" else self._encoder.write_bytes)(data)
@@ -184,8 +198,10 @@ class _Writer:
             raise ValueError
 
     def _record(self, value: dict[str, Any], schema: Type, path: str, default: bool) -> None:
-        unknown = value.keys() - {field["name"] for field in schema["fields"]}
-        if unknown and not default:
+        known = {field["name"] for field in schema["fields"]}
+        unknown = value.keys() - known
+        may_drop = default or (self._is_standard and known <= value.keys())  # beside a missing field, an unknown one is likely its misspelling
+        if unknown and not may_drop:
             raise DataError(f"{path}.{min(unknown)}: {schema['name']} has no such field")
         for field in schema["fields"]:
             name = field["name"]
@@ -201,7 +217,7 @@ class _Writer:
             wrapped = [(index, value[name_of(one)]) for index, one in enumerate(choices) if name_of(one) in value]
         start = self.output.tell()
         reasons = []
-        for index, inner in wrapped + plain if _is_wrapped(choices) else plain + wrapped:
+        for index, inner in wrapped + plain if self._is_standard or _is_wrapped(choices) else plain + wrapped:
             try:
                 self._encoder.write_long(index)
                 self.write(inner, choices[index], path, default)
@@ -210,6 +226,18 @@ class _Writer:
                 reasons.append(str(error))
                 self.output.truncate(self.output.seek(start))
         raise DataError("; ".join(reasons)[:500] or f"{path}: the union has no type for this value")
+
+
+def _is_whole(value: Any) -> bool:
+    """A number such as 1.0 or 1e3, of a size that `int` can convert at once."""
+    return isinstance(value, Decimal) and value.is_finite() and value.adjusted() < LONG_DIGITS_MAX and value == value.to_integral_value()
+
+
+def _is_decimal_as_text(value: Any, schema: Type) -> bool:
+    """Whether a text can only be meant as digits, because its bytes are no decimal of this type."""
+    if not (isinstance(value, str) and _is_decimal(schema) and _DECIMAL_TEXT.fullmatch(value)):
+        return False
+    return bool(int.from_bytes(value.encode()) >= 10 ** schema["precision"])
 
 
 def _decimal_bytes(value: Any, schema: Type) -> bytes:

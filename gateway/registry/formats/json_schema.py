@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from fractions import Fraction
 from functools import cached_property, partial
 from typing import Any, Self
 
 import msgspec
-from jsonschema import Draft4Validator, Draft7Validator, validators
+from jsonschema import Draft4Validator, Draft6Validator, Draft7Validator, validators
 from jsonschema.exceptions import SchemaError, UnknownType, ValidationError, best_match
 from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
@@ -20,6 +21,8 @@ from chronik._kafka.client import exact_json
 from gateway.registry.errors import DataError, invalid_schema
 from gateway.registry.formats.api import Parsed, read_json, sorted_json
 from gateway.registry.formats.json_compatibility import Comparison, Node
+from gateway.registry.formats.json_defaults import with_defaults
+from gateway.registry.formats.json_form import JsonForm
 from gateway.registry.formats.json_keywords import search
 
 EXPONENT_MAX = 1000
@@ -74,10 +77,18 @@ class JsonSchema(Parsed):
         except _MALFORMED as error:
             return [f"one of the schemas is malformed ({str(error)[:200]})"]
 
-    def encode(self, value: Any, message: str | None) -> bytes:
+    def encode(self, value: Any, message: str | None, form: JsonForm = JsonForm.READABLE) -> bytes:
+        if form is JsonForm.STANDARD and self._has_defaults:
+            with suppress(DataError, RecursionError, *_MALFORMED):  # a default that does not fit must not cost a valid record
+                return self.encode(with_defaults(value, self._document, self._root.resolver), message)
         data = exact_json.encode(value)
         self.validate(data)
         return data
+
+    @cached_property
+    def _has_defaults(self) -> bool:
+        is_old_draft = self._draft in (Draft4Validator, Draft6Validator, Draft7Validator)
+        return is_old_draft and any('"default"' in one.text for one in (self, *self._imported.values()))
 
     def validate(self, data: bytes) -> None:
         number = _Fraction if self._draft is Draft4Validator else _rational  # 1.0 is an integer only in later drafts
@@ -92,7 +103,7 @@ class JsonSchema(Parsed):
         if problem is not None:
             raise DataError(f"{problem.json_path}: {problem.message[:500]}")
 
-    def decode(self, data: bytes) -> tuple[Any, None]:
+    def decode(self, data: bytes, form: JsonForm = JsonForm.READABLE) -> tuple[Any, None]:
         try:
             return _DECODER.decode(data), None
         except (msgspec.DecodeError, UnicodeError, ArithmeticError) as error:

@@ -18,6 +18,7 @@ from broker.metadata.levels import RELEASE_0_3
 from gateway.registry.errors import DataError, RegistryError, invalid_schema
 from gateway.registry.formats import protobuf_data
 from gateway.registry.formats.api import DEPTH_MAX, Parsed
+from gateway.registry.formats.json_form import JsonForm
 from gateway.registry.formats.protobuf_compatibility import Comparison
 from gateway.registry.formats.protobuf_text import Printer
 from gateway.registry.formats.protoc import FEATURES, FILE_NAME, Files, built_in, compile_text
@@ -63,7 +64,7 @@ class ProtobufSchema(Parsed):
     def problems_reading(self, writer: Self, lenient: bool) -> list[str]:
         return list(Comparison(self._files, writer._files).problems())
 
-    def encode(self, value: Any, message: str | None) -> bytes:
+    def encode(self, value: Any, message: str | None, form: JsonForm = JsonForm.READABLE) -> bytes:
         wanted = (message, f"{self._file.package}.{message}")
         position = next((one for one, name in self._names.items() if message is None or name in wanted), None)
         if position is None:
@@ -71,15 +72,15 @@ class ProtobufSchema(Parsed):
         if not isinstance(value, dict):
             raise DataError("a Protobuf message is a JSON object")
         try:
-            data: bytes = protobuf_data.from_json(value, self._new(position), self._pool).SerializeToString()
+            data: bytes = protobuf_data.from_json(value, self._new(position), self._pool, form).SerializeToString()
         except (json_format.Error, EncodeError, TypeError, ValueError) as error:
             raise DataError(" ".join(str(error).split())[:500]) from None
         return (b"\0" if position == (0,) else b"".join(map(_varint, (len(position), *position)))) + data
 
-    def decode(self, data: bytes) -> tuple[Any, str]:
+    def decode(self, data: bytes, form: JsonForm = JsonForm.READABLE) -> tuple[Any, str]:
         message = self._read(data)
         try:
-            return protobuf_data.to_json(message, self._pool), message.DESCRIPTOR.full_name
+            return protobuf_data.to_json(message, self._pool, form), message.DESCRIPTOR.full_name
         except (DecodeError, json_format.Error, TypeError, ValueError) as error:
             raise DataError(str(error)) from None
 

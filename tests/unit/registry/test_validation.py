@@ -134,3 +134,14 @@ def test_a_stream_is_split_wherever_its_pieces_end(size):
 def test_the_settings_wait_for_the_end_of_an_upgrade():
     with pytest.raises(KafkaError, match="finalize"):
         Draft(MetadataImage(), ControllerPolicy()).check_topic_features({"confluent.key.schema.validation": "true"})
+
+
+@pytest.mark.parametrize(("strategy", "prefix"), [("RecordNameStrategy", ""), ("TopicRecordNameStrategy", "a-b-")])
+@pytest.mark.parametrize(
+    ("schema", "name"),
+    [('"string"', "string"), ({"type": "bytes"}, "bytes"), ({"type": "array", "items": "int"}, "array"), (record("x.R"), "x.R"), (["null"], None)],
+)
+def test_an_avro_type_without_a_name_has_the_subject_of_its_kind(strategy, prefix, schema, name):
+    leader = Leader({"confluent.value.subject.name.strategy": strategy})
+    leader.api.register(f"{prefix}{name}", schema)
+    assert leader.error(b"\0\0\0\0\1\0") == (None if name else ErrorCode.INVALID_RECORD)

@@ -1,0 +1,103 @@
+"""The values and rules of Confluent's REST proxy, and the key that brings back those of 0.3.0."""
+
+from base64 import b64decode
+
+import httpx
+import pytest
+
+from benchmarks.ports import free_base
+from tests.integration.rest import produce, typed
+from tests.processes import ProcessCluster
+from tests.unit.registry.harness import record, text
+
+pytestmark = pytest.mark.slow
+
+PRICE = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+
+
+class Proxy(httpx.Client):
+    is_old = False
+
+    def create_topic(self, name, partitions=1, **configs):
+        cluster = self.get("/v3/clusters").json()["data"][0]
+        wanted = {"topic_name": name, "partitions_count": partitions, "configs": [{"name": key, "value": one} for key, one in configs.items()]}
+        assert self.post(cluster["topics"]["related"], json=wanted).status_code == 201
+        return f"{cluster['topics']['related']}/{name}/records"
+
+    def reader(self, topic, form, **settings):
+        url = self.post(f"/consumers/{topic}", json={"format": form, "auto.commit.enable": False, **settings}).json()["base_uri"]
+        place = {"topic": topic, "partition": 0}
+        self.post(f"{url}/assignments", json={"partitions": [place]})
+        self.post(f"{url}/positions/beginning", json={"partitions": [place]})
+        return url
+
+    def values(self, topic, form):
+        return [one["value"] for one in self.get(self.reader(topic, form) + "/records?timeout=30000").json()]
+
+
+@pytest.fixture(scope="module", params=["confluent", "0.3.0"])
+def http(request, tmp_path_factory):
+    port = free_base(range(1))
+    keys = {"CHRONIK_REST_PROXY_PORT": str(port), "CHRONIK_REST_PROXY_FORMS": request.param}
+    with ProcessCluster(tmp_path_factory.mktemp("node"), 1, keys), Proxy(base_url=f"http://127.0.0.1:{port}", timeout=90, trust_env=False) as made:
+        made.is_old = request.param == "0.3.0"
+        yield made
+
+
+def test_avro_decimals(http):
+    produce(http, "prices", "avro", {"p": "12", "o": "a"}, value_schema=text(record(p=PRICE, o=["null", "string"])))
+    assert int.from_bytes(b64decode(http.values("prices", "binary")[0])[6:8]) == (1200 if http.is_old else 12594)
+    assert http.values("prices", "avro") == [{"p": "12.00" if http.is_old else "12", "o": {"string": "a"}}]
+
+
+def test_protobuf_names(http):
+    produce(http, "names", "protobuf", {"firstName": "Ada"}, value_schema='syntax = "proto3"; message M { string first_name = 1; }')
+    assert http.values("names", "protobuf") == [{"first_name" if http.is_old else "firstName": "Ada"}]
+
+
+def test_computed_floats(http):
+    found = produce(http, "floats", "avro", (70 - 32) / 1.8, value_schema='"float"')
+    assert found.get("error_code") == (42203 if http.is_old else None)
+
+
+def test_the_schema_id_of_another_subject(http):
+    own, other = (produce(http, name, "avro", 1, value_schema=f'"{name}"')["value_schema_id"] for name in ("int", "long"))
+    refusal = None if http.is_old else 42207
+    assert produce(http, "int", "avro", 1, value_schema_id=own)["offsets"][0]["offset"] == 1
+    assert produce(http, "int", "avro", 1, value_schema_id=other).get("error_code") == refusal
+    assert produce(http, "absent", "avro", 1, value_schema_id=other).get("error_code") == refusal
+    assert produce(http, "int", "avro", 1, value_schema_id=9999)["error_code"] == (42203 if http.is_old else 42207)
+    url = http.create_topic("third")
+    assert http.post(url, json={"value": {"schema_id": own, "data": 1}}).status_code == (200 if http.is_old else 400)
+    assert http.post(url, json={"value": {"schema_id": own, "subject": "int-value", "data": 1}}).json()["value"]["subject"] == "int-value"
+
+
+def test_a_topic_that_validates_by_record_names_takes_their_ids(http):
+    url = http.create_topic("by-name", **{"confluent.value.schema.validation": True, "confluent.value.subject.name.strategy": "RecordNameStrategy"})
+    stored = http.post(url, json={"value": {"type": "AVRO", "schema": '"string"', "subject_name_strategy": "RECORD_NAME", "data": "a"}}).json()
+    assert (stored["error_code"], stored["value"]["subject"]) == (200, "string")
+    assert produce(http, "by-name", "avro", "b", value_schema_id=stored["value"]["schema_id"])["offsets"][0]["offset"] == 1
+
+
+def test_the_partition_of_a_record_and_that_of_the_path(http):
+    http.create_topic("parts", 2)
+    found = http.post("/topics/parts/partitions/1", headers=typed("json"), json={"records": [{"value": 1, "partition": 0}, {"value": 2}]}).json()
+    assert [one["partition"] for one in found["offsets"]] == [1 if http.is_old else 0, 1]
+
+
+def test_base64_needs_no_padding(http):
+    assert [produce(http, "padding", "binary", one).get("error_code") for one in ("YQ", "YWI", "Y", "Y=Q")] == [None, None, 42203, 42203]
+    assert http.values("padding", "binary")[0] == "YQ=="
+
+
+def test_positions_by_time_and_confluents_other_spellings(http):
+    url = http.create_topic("times")
+    for day in (1, 2, 3):
+        http.post(url, json={"value": {"type": "JSON", "data": day}, "timestamp": f"2024-01-0{day}T00:00:00Z"})
+    reader = http.reader("times", "json", requestWaitMs=30_000, responseMinBytes=-1)
+    for moment, expected in (("2024-01-01T12:00:00Z", [2, 3]), (1_704_240_000, [3])):
+        assert http.post(f"{reader}/positions", json={"timestamps": [{"topic": "times", "partition": 0, "timestamp": moment}]}).status_code == 204
+        assert [one["value"] for one in http.get(f"{reader}/records", params={"timeout": -1 if http.is_old else 0}).json()] == expected
+    assert http.post(f"{reader}/subscription", json={"topics": []}).status_code == 204
+    assert http.get(f"{reader}/assignments").json() == {"partitions": []}
+    assert http.post("/").json() == {}
