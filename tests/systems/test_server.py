@@ -40,7 +40,9 @@ def create(user, topics):
 def write(user, topic, records, **settings):
     """`records`: (key, value). Returns the errors."""
     errors = []
-    producer = Producer({"bootstrap.servers": user.bootstrap, "batch.size": 200_000, "max.in.flight": 1, "log_level": 0, **settings})
+    producer = Producer(
+        {"bootstrap.servers": user.bootstrap, "batch.size": 200_000, "max.in.flight": 1, "message.timeout.ms": 90_000, "log_level": 0, **settings}
+    )
     for key, value in records:
         producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error))
     producer.flush()
@@ -169,12 +171,11 @@ def test_a_node_with_a_key_store_runs_tasks_and_restarts_itself(user):
         return user.http(task)
 
     user.run(*user.command("chronik-server"), "certificates", "create", "localhost,127.0.0.1")
-    listener = {
-        "listeners": f"PLAINTEXT://127.0.0.1:{user.port},SSL://127.0.0.1:{user.port + 2}",
-        "ssl.keystore.location": user.folder / "certificates/nodes/localhost/node.pem",
-        "ssl.keystore.type": "PEM",
-    }
-    node = start(user, "--set=remote.backup_interval=1h", *(f"--kafka-setting={name}={value}" for name, value in listener.items()))
+    properties = user.folder / "server.properties"
+    listeners = f"listeners=PLAINTEXT://127.0.0.1:{user.port},SSL://127.0.0.1:{user.port + 2}"
+    key_store = (user.folder / "certificates/nodes/localhost/node.pem").as_posix()
+    properties.write_text(f"{listeners}\nssl.keystore.location={key_store}\nssl.keystore.type=PEM\n", "utf-8")
+    node = start(user, "--config", str(properties), "--set=remote.backup_interval=1h")
     create(user, {"Orders": {}})
     authority = (user.folder / "certificates/ca.pem").read_text()
     tls = {"bootstrap.servers": f"127.0.0.1:{user.port + 2}", "security.protocol": "SSL", "ssl.ca.pem": authority}
