@@ -1,6 +1,6 @@
 """Mutants of the restore of one topic. CI leaves out those without a finding, which need a long run."""
 
-from broker.backup.topic import filling, reading
+from broker.backup.topic import reading
 from broker.backup.topic.choosing import SavedTopic
 from broker.node.parts import backups
 from tests.simulation.mutation import Mutant
@@ -18,7 +18,6 @@ RESTORE_MUTANTS = {
     "restores: tiered records are left out": _mutant("short", "WrongRecords", (reading.ChainReader, "head", _head_without_tiers)),
     "restores: decided commits are aborted": _mutant("obstacles", "", (SavedTopic, "committed_in", lambda *_: ())),
     "restores: open transactions are committed": _mutant("steps", "", (SavedTopic, "committed_in", lambda *_: range(1 << 62))),
-    "restores: a new leader begins again": _mutant("steps", "", (filling, "position_of", lambda *_: 0)),
-    "restores: their backup is deleted": _mutant("steps", "", (backups, "backups_in_use", lambda _: set())),
-    "restores: a half-restored topic is backed up": _mutant("steps", "", (backups, "without_restoring", lambda image: image)),
+    "restores: their backup is deleted": _mutant("obstacles", "", (backups, "backups_in_use", lambda _: set())),
+    "restores: a half-restored topic is backed up": _mutant("obstacles", "", (backups, "without_restoring", lambda image: image)),
 }

@@ -7,6 +7,7 @@ were told. A topic is either closed to clients, or has exactly these records.
 from dataclasses import dataclass
 
 from broker.backup.archive import Archive, manifest_name
+from broker.backup.restoring import saved_image
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.metadata.operations.operations import NewTopic
@@ -33,6 +34,7 @@ SETTINGS = {"moved": TIERED, LEDGER: TIERED, "both": COMPACTED}
 NAMES = ("first", "second", "third")
 KEYS = 4
 STEPS = 20
+KEEP_MS = 12_000
 SLOW_BYTES_PER_SECOND = 6_000
 
 
@@ -73,7 +75,7 @@ class TopicRestores(BucketCluster):
     """`model`: by the name of a restored topic. `acknowledged`: the end of each producer's records at some times."""
 
     def __init__(self, seed, scene="steps"):
-        super().__init__(seed, scene, spare=False, failure_rate=0.02, backup_interval_ms=1_500, keep_ms=12_000)
+        super().__init__(seed, scene, spare=False, failure_rate=0.02, backup_interval_ms=1_500, keep_ms=KEEP_MS)
         self.archive = Archive(self.bucket.without_faults())
         self.model = {}
         self.producers = []
@@ -134,6 +136,7 @@ class TopicRestores(BucketCluster):
             restores._context = restores._context._replace(short_of_disk=lambda: short)
         self._start("remade", "second", None, 0)
         self._wait_shown("second", "waiting: the disk of node 2 is nearly full")
+        self._outlast_backups("second")
         short.clear()
         self._start("moved", "third", None, SLOW_BYTES_PER_SECOND // 10)
         self.bucket.failure_rate = 1
@@ -142,6 +145,18 @@ class TopicRestores(BucketCluster):
         self._call(lambda node: node._movement.limit_task(str(self.model["third"].task_id), None, 0))
         self._wait_ended()
         self._restore_stale()
+
+    def _outlast_backups(self, name):
+        """While a restore waits, backups go on without its topic, and older ones are deleted, except the one that it reads."""
+        own = self.model[name].manifest
+        self._wait_saved()
+        newest = self.archive.newest()
+        if newest.stale or name in saved_image(newest).topics:
+            raise Broken(f"HalfRestored: {name} is in backup {newest.number}")
+        self._wait("a later backup to be deleted", lambda: manifest_name(newest.number) not in self.bucket.objects)
+        self._pass(KEEP_MS / 1000)
+        if own not in self.bucket.objects:
+            raise Broken(f"BackupDeleted: {own}, which the restore of {name} reads")
 
     def _wait_shown(self, name, text):
         task_id = str(self.model[name].task_id)
@@ -345,13 +360,6 @@ class TopicRestores(BucketCluster):
                 self._follow(name, expected, task, image)
         for process in self._serving():
             self._check_closed(process)
-        self._check_not_saved([topic for topic in image.topics.values() if topic.restoring])
-
-    def _check_not_saved(self, restoring):
-        newest = self.archive.newest() if restoring else None
-        for topic in restoring:
-            if topic.partitions[0].group_id in newest.chains:
-                raise Broken(f"HalfRestored: {topic.name} is in backup {newest.number}")
 
     def _follow(self, name, expected, task, image):
         expected.state = task.state
