@@ -13,8 +13,7 @@ import subprocess
 import tempfile
 import threading
 from contextlib import suppress
-from io import BufferedReader, BufferedWriter
-from typing import IO, Any, cast
+from typing import IO, Any
 
 import chronik
 from chronik import _processes as processes
@@ -43,16 +42,20 @@ class Helper:
         self._last_id = 0
         self._interrupted = False
         self._directory = ""
-        self._process = processes.start(
-            [*chronik.program(), "testing"],
-            stdin=subprocess.PIPE,  # no sockets: plugins such as pytest-socket forbid them
-            stdout=subprocess.PIPE,
-            stderr=self._errors,
-            apart=True,  # Ctrl-C must reach the tests only, which then stop the nodes
-            env={name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)},
-        )
-        self._requests = cast(BufferedWriter, self._process.stdin)
-        self._responses = cast(BufferedReader, self._process.stdout)
+        # Plain pipes: pytest-socket forbids sockets, and under gevent those of `subprocess` work on one thread only.
+        its_input, requests = os.pipe()
+        responses, its_output = os.pipe()
+        self._requests = open(requests, "wb")  # noqa: SIM115
+        self._responses = open(responses, "rb")  # noqa: SIM115
+        with open(its_input, "rb") as stdin, open(its_output, "wb") as stdout:
+            self._process = processes.start(
+                [*chronik.program(), "testing"],
+                stdin=stdin,
+                stdout=stdout,
+                stderr=self._errors,
+                apart=True,  # Ctrl-C must reach the tests only, which then stop the nodes
+                env={name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)},
+            )
 
     def call(self, name: str, /, **arguments: Any) -> Any:
         """Send a request and return its result (see `cli/testing/helper.py`). Raises ClusterError."""
