@@ -4,7 +4,7 @@ import json
 import os
 import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -16,7 +16,8 @@ from broker.backup.archive import Archive
 from broker.backup.restoring import saved_image
 from broker.config import WORKER_STRIDE
 from broker.remote.bucket import open_bucket
-from tests.integration.buckets import GROUPS, environment_of, group_of, wait_saved
+from tests.integration.buckets import GROUPS, environment_of, group_of, replacing, wait_saved
+from tests.integration.older import LAST_RELEASE, older_version
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.object_store import ObjectStore
 from tests.processes import ProcessCluster, wait_until
@@ -248,3 +249,48 @@ def test_dev_restores_onto_the_workers_of_its_nodes(tmp_path, store):
                 assert sorted(broker % WORKER_STRIDE for broker in rows_of(cluster, topic)[0]["replicas"]) == [1, 2]
         finally:
             node.terminate(60)
+
+
+def with_workers(node, count):
+    node.flags += ["--workers", str(count), "--set", f"workers.first_port={free_base(range(9))}", "--set", "workers.api_port=0"]
+    node.forked = False
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_the_last_release_with_workers_is_restored_onto_workers(tmp_path):
+    with ObjectStore() as store, ExitStack() as running:
+        archive = Archive(open_bucket(store.config()))
+        old = ProcessCluster(tmp_path / "old", 1, environment_of(store.config()))
+        old.nodes[1].program = older_version(tmp_path / "release", LAST_RELEASE)
+        with_workers(old.nodes[1], 2)
+        with running:
+            running.callback(old.nodes[1].terminate, 60)  # the workers outlive a killed supervisor
+            old.start()
+            wait_until("both workers", lambda: make_topic(old, "ticks", replicas=2))
+            make_topic(old, "orders", 2, replicas=1)
+            for partition in range(2):
+                produce(producer_of(old), "orders", VALUES, partition)
+            wait_saved(old, archive)
+
+        new = replacing(tmp_path / "new", 1, store.config())
+        node = new.nodes[1]
+        with_workers(node, 2)
+        held = archive.newest().chains[saved_image(archive.newest()).topics["orders"].partitions[0].group_id].pieces[-1].name
+        store.fail(503, verb="read", name=held)
+        running.callback(node.terminate, 60)
+        node.start()
+        wait_for_line(node, "waits for the store")
+        node.kill()
+        store.recover()
+        node.flags[node.flags.index("--workers") + 1] = "3"
+        node.start()
+        ends_with(node, 2, "began this restore with 2")
+        node.flags[node.flags.index("--workers") + 1] = "2"
+        new.start()
+        assert "Complete up to" in node.log.read_text()
+        assert [consume(new, "orders", len(VALUES), partition) for partition in range(2)] == [VALUES] * 2
+        assert sorted(row["replicas"] for row in rows_of(new, "orders")) == [[1], [1 + WORKER_STRIDE]]
+        assert len(rows_of(new, "ticks")[0]["replicas"]) == 2
+        wait_saved(new, archive)
+        assert new.surprises() == []
