@@ -38,7 +38,7 @@ STUCK = Trouble("remote_stuck", "look at the other problems of this node; record
 BEHIND = Trouble("remote_behind", "check the speed and the request limits of the bucket; records stay on the disks meanwhile")
 NOT_COMPACTED = Trouble(
     "remote_not_compacted",
-    "set cleanup.policy=delete again; or set it to compact,delete until retention or DeleteRecords has removed the uploaded records",
+    "set cleanup.policy=delete again; or set it to compact,delete until retention or kraft-ctl topic delete-records has removed the uploaded records",
     expires_ms=30_000,
 )
 NOT_DELETED = Trouble(

@@ -150,7 +150,8 @@ def test_uploads_go_on_under_a_lock_and_each_problem_ends_with_its_cause(tmp_pat
 
         ctl(cluster, "config set topic clicks remote.storage.enable=false cleanup.policy=compact")
         assert "compact,delete" in wait_problem(cluster, "remote_not_compacted")["remote_not_compacted"]
-        ctl(cluster, "config set topic clicks cleanup.policy=compact,delete retention.bytes=0")
+        ctl(cluster, "config set topic clicks cleanup.policy=compact,delete")
+        ctl(cluster, "topic delete-records clicks --all --yes")
         wait_no_problem(cluster)
         assert cluster.surprises() == []
 
