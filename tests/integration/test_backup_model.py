@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack, closing
+from copy import deepcopy
 from dataclasses import replace
 from uuid import uuid4
 
@@ -43,10 +44,21 @@ def read(cluster, topic, partition=0):
 
 
 class User:
-    """`records` and `offsets` are the model: the committed records of each topic, and the group's position in it."""
+    """`records` and `offsets` are the model: the committed records of each topic, and the group's position in it. `moments`: both, by time."""
 
     def __init__(self, rng):
         self.rng, self.records, self.offsets = rng, {name: [] for name in KINDS}, {}
+        self.moments = {}
+
+    def mark(self, _topic=None):
+        ctl(self.cluster, "backup now")
+        self.moments[time.time_ns() // 1_000_000] = deepcopy((self.records, self.offsets))
+
+    def go_back(self):
+        """To any moment, also one that an earlier restore has undone."""
+        time_ms = self.rng.choice(list(self.moments)[:-1])
+        self.records, self.offsets = deepcopy(self.moments[time_ms])
+        return ["--restore-at", str(time_ms)]
 
     def connect(self, cluster):
         self.cluster, self.producer, self.writer = cluster, producer_of(cluster), None
@@ -119,20 +131,24 @@ class User:
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_random_steps_survive_the_loss_of_all_disks_again_and_again(tmp_path, seed):
     rng, remote = random.Random(seed), RemoteConfig(url=f"file://{tmp_path}/bucket")
-    user, archive, cluster = User(rng), Archive(open_bucket(remote)), ProcessCluster(tmp_path / "nodes", 1, environment_of(remote))
-    steps = [*[user.write, user.transact] * 3, user.commit, user.commit, user.recreate, user.compact, lambda _: wait_saved(user.cluster, archive)]
+    user, cluster = User(rng), ProcessCluster(tmp_path / "nodes", 1, environment_of(remote))
+    steps = [*[user.write, user.transact] * 3, user.commit, user.commit, user.recreate, user.compact, user.mark]
     for life, nodes in enumerate((*rng.sample((1, 3), 2), 1, 0)):
         with cluster:
             for topic, settings in ({"ticks": {}} | KINDS).items() if life == 0 else ():
                 make_topic(cluster, topic, 1, 1, settings)
             user.connect(cluster)
             user.check()
-            for step in rng.choices(steps, k=12 if nodes else 0):
-                step(rng.choice(list(KINDS)))
-            wait_saved(cluster, archive)
+            for _ in range(2):
+                for step in rng.choices(steps, k=6 if nodes else 0):
+                    step(rng.choice(list(KINDS)))
+                user.mark()
             assert cluster.surprises() == []
         shutil.rmtree(tmp_path / "nodes")
         cluster = replacing(tmp_path / "nodes", nodes or 1, remote)
+        earlier = user.go_back() if life in (1, 2) else []
+        for node in cluster.nodes.values():
+            node.flags += earlier
 
 
 JOBS = """
