@@ -30,6 +30,7 @@ def serve_rest_proxy(gateway: Gateway, port: socket.socket, view: ClusterView, c
 
     gateway.answers["rest_proxy_url"] = url
     gateway.answers["rest_proxy_forms"] = forms
+    gateway.answers["is_operator"] = partial(_is_operator, view, config)
     _serve(gateway, "REST proxy", port, view, config)
 
 
@@ -53,10 +54,21 @@ async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any
         return Caller(ANONYMOUS, request["client"][0], unlimited=True)
     from admin_api.access import Gate  # imports FastAPI, which a test node has not loaded
 
-    encoded = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
-    scope = {**request, "type": "http", "query_string": b"", "headers": encoded, "certificate": bytes.fromhex(certificate)}
-    found = await Gate.of_node(view, replace(config, logins=True)).identify(scope)
+    found = await Gate.of_node(view, replace(config, logins=True)).identify(_scope(request, headers, certificate))
     if not found.operator and not found.user:
         audit.write(f"{request['method']} {request['path']}", audit.REFUSED, "", found.host, reason="no login")
         raise Refused("unauthorized", "this cluster needs a login", "send a user and its password (basic.auth.user.info, --user), or a token")
     return Caller(found.user or found.login, found.host, found.operator)
+
+
+async def _is_operator(view: ClusterView, config: AdminConfig, request: dict[str, Any], headers: list[list[str]], certificate: str) -> bool:
+    """Whether the admin port would let this request change the cluster."""
+    from admin_api.access import Gate
+
+    found = await Gate.of_node(view, config).identify(_scope(request, headers, certificate))
+    return found.operator
+
+
+def _scope(request: dict[str, Any], headers: list[list[str]], certificate: str) -> dict[str, Any]:
+    encoded = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
+    return {**request, "type": "http", "query_string": b"", "headers": encoded, "certificate": bytes.fromhex(certificate)}

@@ -42,10 +42,17 @@ class Node:
         known: Caller | None = scope.get("state", {}).get("caller")
         if known is not None:
             return known
+        return msgspec.convert(self._ask_about("identify", scope), Caller)
+
+    def is_operator(self, scope: Mapping[str, Any]) -> bool:
+        """Whether the admin port would let an HTTP request change the cluster. Raises Refused for a wrong token."""
+        return bool(self._ask_about("is_operator", scope))
+
+    def _ask_about(self, question: str, scope: Mapping[str, Any]) -> Any:
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]]
         certificate = scope.get("certificate") or b""
         request = {name: scope[name] for name in ("client", "server", "scheme", "method", "path")}
-        return msgspec.convert(self.ask("identify", request=request, headers=headers, certificate=certificate.hex()), Caller)
+        return self.ask(question, request=request, headers=headers, certificate=certificate.hex())
 
     def may(self, caller: Caller, operation: Operation, resource: Resource, name: str = CLUSTER_NAME) -> bool:
         return bool(self.allowed(caller, operation, resource, [name]))

@@ -113,5 +113,17 @@ def test_a_group_shows_its_members_and_lag_and_every_link_leads_to_its_resource(
     assert kinds == {f"Kafka{name}" for name in (*names.split(), "ConsumerGroupLagSummary")}
 
 
+def test_without_logins_another_machine_may_read_but_not_change(node, http):
+    node.create_topic("guarded")
+    outside = {"X-Forwarded-For": "203.0.113.7"}
+    refused = [
+        http.delete("topics/guarded", headers=outside),
+        http.put("topics/guarded/configs/retention.ms", json={"value": "1"}, headers=outside),
+        http.post("topics", json={"topic_name": "unwanted"}, headers=outside),
+    ]
+    assert [(one.status_code, "admin.token" in one.text) for one in refused] == [(403, True)] * 3
+    assert http.get("topics/guarded", headers=outside).status_code == 200
+
+
 def test_another_cluster_is_not_found(node, http):
     assert code(http.delete(f"{node.rest_proxy_urls[0]}/v3/clusters/other/topics/set")) == 404

@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from broker.security.acls import ANONYMOUS
 from chronik._kafka.client.client import Client
 from gateway.rest.bodies import PLAIN, Shape, answer, parse, read
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
@@ -69,12 +70,21 @@ def check_cluster(request: Request) -> None:
         Call(request, writer.client)
 
 
+def _check_may_change(request: Request) -> None:
+    """Without logins, no ACL guards topics and settings. The proxy is often more exposed than the Kafka port, so the admin port's rule holds."""
+    if request.user.user == ANONYMOUS and not request.app.state.node.is_operator(request.scope):
+        advice = "send the node's admin.token as Authorization: Bearer TOKEN, or set admin.authentication = false"
+        raise RestError(Code.DENIED, f"On a cluster without logins, only operators may change topics and settings; {advice}")
+
+
 def route(method: str, path: str, work: Callable[..., Resource | Response | None]) -> Route:
     """`work` gets a `Call`, and the parameters of the path besides the cluster."""
 
     def run(request: Request, body: bytes) -> Response:
         parameters = {name: value for name, value in request.path_params.items() if name != "cluster"}
         try:
+            if method != "GET":
+                _check_may_change(request)
             with request.app.state.writers.borrow(request.user) as writer:
                 result = work(Call(request, writer.client, body), **parameters)
         except EXPECTED as cause:
