@@ -182,6 +182,11 @@ if sys.platform == "win32":
             env = {**env, READY_VARIABLE: "link", PARENT_VARIABLE: str(os.getpid())}
             return start(command, link=theirs, apart=log is not None, stdout=log, stderr=log, env=env), ours
 
+    def _accept_signals() -> None:
+        """Those of the caller of `start_server` arrive with the link."""
+        if os.environ.get(READY_VARIABLE) == "link":
+            inherited_link()
+
     def report_ready() -> None:
         if os.environ.pop(READY_VARIABLE, "") == "link":
             with inherited_link() as link:
@@ -191,8 +196,7 @@ if sys.platform == "win32":
         """See the other `signal_when_parent_ends`."""
         import psutil
 
-        if os.environ.get(READY_VARIABLE) == "link":
-            inherited_link()  # the parent's signals arrive with it
+        _accept_signals()
 
         def watch() -> None:
             with suppress(psutil.NoSuchProcess):
@@ -257,6 +261,7 @@ if sys.platform == "win32":
 
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK):
             signal.signal(number, handle)
+        _accept_signals()
 
     def lower_priority(pid: int, niceness: int) -> None:
         import psutil
