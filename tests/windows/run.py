@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import tomllib
 from pathlib import Path
 
@@ -38,10 +39,16 @@ def wine(*command: str | Path, cwd: Path = FOLDER) -> int:
     libraries = "Z:" + str(BASE / "Library" / "bin").replace("/", "\\")
     environment = clean_environment(WINEPREFIX=str(PREFIX), WINEDEBUG="-all", WINEDLLOVERRIDES=SWITCHED_OFF, WINEPATH=libraries)
     options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen(["wine", *command], cwd=cwd, env=environment, **options) as process:
-        while data := process.stdout.read1():
-            sys.stdout.buffer.write(data)
-            sys.stdout.flush()
+    process = subprocess.Popen(["wine", *command], cwd=cwd, env=environment, **options)
+
+    def copy() -> None:
+        while data := os.read(process.stdout.fileno(), 65_536):
+            os.write(sys.stdout.fileno(), data)
+
+    copying = threading.Thread(target=copy, daemon=True)
+    copying.start()
+    process.wait()
+    copying.join(1)  # Wine's services inherit the pipe, and may stay for other programs
     return process.returncode
 
 
