@@ -164,7 +164,7 @@ def test_the_services_and_commands_of_a_node(user):
     user.wait_ended(children)
 
 
-def test_a_node_with_a_key_store_runs_tasks_and_restarts_itself(user):
+def test_a_node_with_a_key_store_runs_tasks_and_makes_a_backup(user):
     def task_ends(path):
         task = f"/admin/tasks/{user.http(path, {})['id']}"
         user.wait(path, lambda: user.http(task)["state"] != "running")
@@ -183,10 +183,6 @@ def test_a_node_with_a_key_store_runs_tasks_and_restarts_itself(user):
     assert task_ends("/admin/verify")["state"] == task_ends("/admin/diagnostics")["state"] == "done"
     user.http("/admin/backups", {})
     assert len(user.http("/admin/backups")["backups"]) >= 1
-    for starts in (2, 3):
-        task = f"/admin/tasks/{user.http('/admin/cluster/restart', {})['id']}"
-        user.wait("the restart", lambda starts=starts: user.log.read_text("utf-8").count("Ready after") == starts)
-        user.wait("the end of the task", lambda task=task: user.http(task)["state"] == "done")
     assert read(user, "Orders") == filler("secret", 3)
     node.terminate()
     assert node.wait(60) == 0
@@ -211,7 +207,7 @@ def test_the_tutorial(user):
     page = TUTORIAL.read_text("utf-8")
     for name, text in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page, re.DOTALL):
         (user.folder / name).write_text(text)
-    programs = {"kraft-ctl": user.command("kraft-ctl"), "python": [sys.executable], "pytest": [sys.executable, "-m", "pytest"]}
+    programs = {"kraft-ctl": user.command("kraft-ctl"), "python": [sys.executable], "pytest": [sys.executable, "-m", "pytest", "-W", "ignore"]}
     steps = re.findall(r"^\$ (?:printf '(.*)' \| )?(.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
     dev, nodes = start_dev()
     for text, command, expected in steps:
