@@ -194,6 +194,8 @@ class Machine:
     def _found(self, founding: Founding) -> None:
         """Worker 0 comes last, so its identity stands for all. A directory that was lost since the decision stays empty, like any lost disk."""
         named = [share for share in self.shares if share.is_named_in(founding)]
+        if not all(share.note_founding(founding) for share in named):
+            raise BackupError(f"this node has begun to found the cluster with other directories, of which one is lost; {BEGIN_AGAIN}")
         if self.shares[0] in named:
             write_durably(RealFileSystem(), str(self.config.data_dir / REPORT_FILE), founding.report.encode())
         for share in reversed(named):

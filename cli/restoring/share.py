@@ -29,6 +29,7 @@ from wal.settings import WalSettings
 
 RECORDS = "records"
 GROUPS = "groups"
+FOUNDING = "founding"
 
 
 class _Accepted(msgspec.Struct, frozen=True):
@@ -93,6 +94,13 @@ class Share:
 
     def is_named_in(self, founding: Founding) -> bool:
         return self.directory_id in founding.directories
+
+    def note_founding(self, founding: Founding) -> bool:
+        """False if it has begun another one, whose entry its log of `__meta` may have. A creator that has lost its disk decides anew."""
+        crc = crc32c(founding.metadata)
+        if not self.folder.has(FOUNDING):
+            self.folder.save(FOUNDING, crc)
+        return self.folder.load(FOUNDING, int) == crc
 
     def found(self, founding: Founding) -> None:
         """Make the directory a member. The identity is saved last: without it, no node starts with these logs."""

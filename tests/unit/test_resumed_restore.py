@@ -359,3 +359,32 @@ def test_every_voter_of_a_founded_cluster_has_the_whole_log(seed, tmp_path, monk
         assert logs.keys() == {META_GROUP, *own}
         assert all(logs[group][2] == entries[group] for group in own)
         assert all(found.setdefault(group, log) == log for group, log in logs.items())
+
+
+def test_a_node_that_has_begun_one_founding_refuses_another(tmp_path, monkeypatch):
+    """The power goes while node 2 writes the log of `__meta`, and the creator loses its decision with its disk."""
+    monkeypatch.setattr(creator, "PAUSE_S_MAX", 0)
+    monkeypatch.setattr(creator, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(share, "WalSettings", partial(replace, TINY))
+    rng, bucket = Random(0), open_bucket(RemoteConfig(url=f"file://{tmp_path}/bucket"))
+    save_backup(bucket, rng, [(1, 2, 3)], value_bytes=100)
+    nodes = Nodes(tmp_path, bucket.url, rng)
+    nodes.accidents = 0
+
+    def lose_power(*_):
+        raise OSError("no power")
+
+    with monkeypatch.context() as patch, pytest.raises(StartError, match="no power"):
+        patch.setattr(IdentityStore, "save", lose_power)
+        asyncio.run(Creator(nodes.machines[1], nodes, Request(nodes.wanted)).run())
+    for node in nodes.configs:
+        nodes.stop(node)
+    shutil.rmtree(tmp_path / "1")
+    (tmp_path / "1").mkdir()
+    nodes.machines = {node: Machine(configs[0], configs, nodes.wanted) for node, configs in nodes.configs.items()}
+
+    with pytest.raises(StartError, match="has begun to found the cluster with other directories"):
+        asyncio.run(Creator(nodes.machines[1], nodes, Request(nodes.wanted)).run())
+    for node in nodes.configs:
+        nodes.stop(node)
+    assert not cluster_of(tmp_path / "1") and not cluster_of(tmp_path / "2")
