@@ -293,6 +293,8 @@ class OwnedArchive(Archive):
         """Raises unless `manifest` has become the newest one. Its name may be free only because it was collected."""
         created = self.bucket.create(manifest_name(manifest.number), _seal(manifest))
         if not created or max(self.numbered(MANIFESTS), default=(0,))[0] != manifest.number:
+            if created:  # the collection would take it for the one that later backups continue, and delete their objects
+                self.bucket.delete([manifest_name(manifest.number)])
             raise BackupError("another node has made a newer backup")
         with suppress(BucketError):  # the next collection adds a label that is missing
             self.bucket.create(Backup.of(manifest).label, b"")

@@ -36,7 +36,7 @@ class Collector:
         listed = await self._store.read(lambda bucket: Archive(bucket).backups())
         backups = [one for one in listed if one.number <= last.number]
         data = await self._numbered(DATA)
-        is_whole = await self._store.on_thread(lambda: last.object_names() <= {name for _, name in data})
+        needed, is_whole = await self._store.on_thread(partial(_objects_of, last, data))
         if not is_whole or last.number not in {one.number for one in backups}:
             return  # an older backup may be the only whole one
         backups[-1] = Backup.of(last)
@@ -53,7 +53,8 @@ class Collector:
         if all(one.number in kept or one.number in gone for one in backups if one.history != backups[-1].history):
             await self._delete(abandoned)
         await self._mend_labels([one for one in backups if one.number not in gone], last.number)
-        await self._delete(await self._unneeded(data, remaining))
+        unneeded = await self._unneeded(data, remaining)
+        await self._delete([name for name in unneeded if name not in needed])  # a former controller may have left a manifest that misleads
         if self._refusal is not None:
             raise self._refusal
 
@@ -146,6 +147,12 @@ class Collector:
         """Backups are taken oldest first, so an index that is in `names` was read from the same or a lower offset on."""
         async for span in tiered_objects(self._download, spans, start, names):
             names.add(span.name)
+
+
+def _objects_of(manifest: Manifest, data: Numbered) -> tuple[set[str], bool]:
+    """The names of its objects, and whether `data` has them all."""
+    names = manifest.object_names()
+    return names, names <= {name for _, name in data}
 
 
 def _create_label(label: str, bucket: Bucket) -> None:

@@ -237,6 +237,32 @@ def test_nothing_is_collected_while_the_newest_backup_lacks_an_object(world):
     assert not has_secret(world) and world.restored() == world.model
 
 
+@pytest.mark.parametrize("loses_reply", [False, True])
+def test_a_former_controller_that_publishes_under_a_collected_number_costs_no_object(loses_reply):
+    with closing(World(1, keep_ms=DAY_MS)) as world:
+        world.save()
+        world.produce(world.groups[0], b"thinned out")
+        world.save()
+        former = world.elect(0)
+        asyncio.run(former.load())
+        world.produce(world.groups[0], bytes(2 << 20))
+        world.save()
+        pass_hours(world)
+        create = world.bucket.create
+
+        def creating(name, data):
+            if loses_reply and name == manifest_name(3):
+                world.bucket.fails_at = world.bucket.requests + 1
+            return create(name, data)
+
+        world.bucket.create = creating
+        with pytest.raises((BackupError, BucketError), match=r"newer backup|lost reply"):
+            asyncio.run(former.run(requested=True))
+        world.save(after_ms=HOUR_MS)
+        assert world.restored() == world.model
+        assert (manifest_name(3) in world.bucket.objects) == loses_reply
+
+
 def test_a_check_names_an_older_backup_that_lacks_an_object_until_it_is_back(world):
     (name,) = world.archive.manifest(1).object_names()
     data = world.bucket.objects.pop(name)
