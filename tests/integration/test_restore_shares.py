@@ -17,6 +17,7 @@ from broker.backup.restoring import saved_image
 from broker.config import WORKER_STRIDE
 from broker.remote.bucket import open_bucket
 from tests.integration.buckets import GROUPS, environment_of, group_of, replacing, wait_saved
+from tests.integration.commands import administer, ctl
 from tests.integration.older import LAST_RELEASE, older_version
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.object_store import ObjectStore
@@ -294,3 +295,38 @@ def test_the_last_release_with_workers_is_restored_onto_workers(tmp_path):
         assert len(rows_of(new, "ticks")[0]["replicas"]) == 2
         wait_saved(new, archive)
         assert new.surprises() == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_workers_continue_the_backup_of_the_last_release_and_restore_a_topic_from_it(tmp_path):
+    with ObjectStore() as store, ExitStack() as running:
+        archive = Archive(open_bucket(store.config()))
+        cluster = ProcessCluster(tmp_path / "nodes", 1, environment_of(store.config()))
+        node = cluster.nodes[1]
+        current = node.program
+        node.program = older_version(tmp_path / "release", LAST_RELEASE)
+        with_workers(node, 2)
+        running.callback(node.terminate, 60)
+        cluster.start()
+        wait_until("both workers", lambda: make_topic(cluster, "ticks", replicas=2))
+        make_topic(cluster, "orders", 2, replicas=1)
+        for partition in range(2):
+            produce(producer_of(cluster), "orders", VALUES, partition)
+        wait_saved(cluster, archive)
+        node.terminate(60)
+        older = archive.newest()
+
+        node.program = current
+        cluster.start()
+        wait_until("the upgrade to be finalized", lambda: administer(cluster, "upgrade", "finalize", "--yes").returncode == 0)
+        for partition in range(2):
+            produce(producer_of(cluster), "orders", [b"later"], partition)
+        ctl(cluster, "backup now")
+        assert archive.newest().history == older.history
+        ctl(cluster, f"backup restore orders --at {older.time_ms} --as before")
+        ctl(cluster, "backup restore orders --as after")
+        for topic, values in (("before", VALUES), ("after", [*VALUES, b"later"])):
+            assert [consume(cluster, topic, len(values), partition) for partition in range(2)] == [values] * 2
+        assert [row["end_offset"] for row in json.loads(ctl(cluster, "topic describe before --format json"))["partitions"]] == [len(VALUES)] * 2
+        assert cluster.surprises() == []
