@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from broker.backup.archive import Backup
+from broker.backup.archive import Backup, BackupError
 from broker.remote.limits import BackupLimits
+
+CLOCK_AHEAD_MS_MAX = 600_000
 
 
 def period_ms(keep_ms: int, limits: BackupLimits) -> int:
@@ -19,6 +21,12 @@ def period_ms(keep_ms: int, limits: BackupLimits) -> int:
 
 def collection_pause_ms(keep_ms: int, limits: BackupLimits) -> int:
     return period_ms(keep_ms, limits) // 6
+
+
+def check_clock(newest_ms: int, usual_ms: int) -> None:
+    """Raise BackupError if the newest backup's time is far ahead of the clocks of most nodes. All other backups would seem to have expired."""
+    if newest_ms > usual_ms + CLOCK_AHEAD_MS_MAX:
+        raise BackupError(f"the controller's clock is {(newest_ms - usual_ms) // 60_000} minutes ahead of the other nodes; correct it")
 
 
 def kept_numbers(backups: Sequence[Backup], keep_ms: int, history_ms: int, limits: BackupLimits) -> set[int]:

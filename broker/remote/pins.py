@@ -81,5 +81,6 @@ class Pins:
             now_ms = self._clock.now_ms()
             if now_ms >= self._fresh_until_ms:
                 self._pinned = await self._store.read(self._read)
-                self._fresh_until_ms = now_ms + self._store.limits.pins_fresh_ms
+                may_be_unmounted = self._pinned.growing and not self._pinned.offsets and not self._pinned.histories
+                self._fresh_until_ms = now_ms if may_be_unmounted else now_ms + self._store.limits.pins_fresh_ms
         return self._pinned

@@ -12,7 +12,7 @@ import pytest
 
 from broker.backup import rounds
 from broker.backup.archive import DATA, LABELS, MANIFESTS, Backup, BackupError, Chain, Manifest, OwnedArchive, manifest_name
-from broker.backup.keeping import kept_numbers
+from broker.backup.keeping import CLOCK_AHEAD_MS_MAX, check_clock, kept_numbers
 from broker.backup.pinning import PinReader
 from broker.metadata.records import PrefixClaimed
 from broker.partition.partition import TopicConfig
@@ -340,3 +340,9 @@ def test_a_check_samples_the_checksums_in_turn(world):
     assert world.rounds[0].unusable == {name}
     world.save()
     assert not world.rounds[0].unusable and world.restored() == world.model
+
+
+def test_a_clock_far_ahead_of_the_others_stops_the_collection():
+    check_clock(CLOCK_AHEAD_MS_MAX, 0)
+    with pytest.raises(BackupError, match="1440 minutes ahead"):
+        check_clock(86_400_000, 0)

@@ -130,6 +130,12 @@ async def test_nothing_is_pinned_without_backups():
     assert (await pins.deletable_below(b"group", 7), await pins.topics(), pins.logs_pinned) == (7, set(), False)
 
 
+async def test_a_prefix_that_seems_to_have_no_backups_is_asked_again():
+    answers = [Pinned({}), Pinned({}, histories=frozenset({7}))]
+    pins = Pins(store_of(MemoryBucket()), Clock(), lambda _: answers.pop(0))
+    assert [await pins.spares_orphans() for _ in range(3)] == [False, True, True]
+
+
 async def test_pinned_offsets_limit_deletions_and_are_read_again_later():
     group, clock = b"t" * 16 + bytes(4), Clock()
     pinned = {group: 5}

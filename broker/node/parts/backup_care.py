@@ -7,7 +7,7 @@ from collections.abc import Callable, Set
 from broker.backup.archive import BackupError, Manifest
 from broker.backup.checking import Checker
 from broker.backup.collecting import Collector
-from broker.backup.keeping import collection_pause_ms
+from broker.backup.keeping import check_clock, collection_pause_ms
 from broker.backup.rounds import Rounds
 from broker.io.tasks import OneAtATime
 from broker.node.parts.base import NodeBase
@@ -69,6 +69,7 @@ class BackupCare:
 
     async def _collect(self, last: Manifest) -> None:
         try:
+            check_clock(last.time_ms, self._base.machine.policy.wall_time_ms())
             await self._collector.collect(last)
         except (BackupError, BucketError) as error:
             self._collect_ms = self._base.clock.now_ms() + self._limits.probe_ms
