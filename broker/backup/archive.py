@@ -175,7 +175,8 @@ def history_checksum(history: str) -> int:
     return crc32c(history.encode()) + 1
 
 
-def _utc(time_ms: int) -> str:
+def moment(time_ms: int) -> str:
+    """Operators paste it into a restore. Without its milliseconds, the time of a backup would select the backup before it."""
     try:
         return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S}.{time_ms % 1000:03} UTC"
     except (ValueError, OverflowError, OSError):
@@ -267,8 +268,8 @@ class Archive:
         later = [backup.time_ms for backup in backups if backup.time_ms > time_ms]
         if not later:
             raise BackupError("there is no backup; use the remote.url of a cluster that had remote.backup_interval")
-        there_is = f"the oldest is of {_utc(min(later))}, and the newest of {_utc(max(later))}"
-        raise BackupError(f"there is no backup at or before {_utc(time_ms)}: {there_is}; choose a later time")
+        there_is = f"the oldest is of {moment(min(later))}, and the newest of {moment(max(later))}"
+        raise BackupError(f"there is no backup at or before {moment(time_ms)}: {there_is}; choose a later time")
 
     def progress(self) -> Progress | None:
         """Progress that cannot be read only costs its uploads."""

@@ -14,10 +14,10 @@ from functools import partial
 
 import msgspec
 
-from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Start, history_checksum
+from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Start, history_checksum, moment
 from broker.backup.downloads import Downloads
 from broker.backup.flushing import Flusher, StartThread
-from broker.backup.losses import Indexes, Losses, moment, whole_spans
+from broker.backup.losses import Indexes, Losses, whole_spans
 from broker.backup.node_settings import live_settings
 from broker.backup.placing import size_of
 from broker.backup.replaying import apply_entries, begin, empty_at, next_entry, pieces_for, replay

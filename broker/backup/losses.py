@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 
 import msgspec
 from crc32c import crc32c
@@ -14,10 +13,6 @@ from broker.coordinator.groups.state import GroupsState
 from broker.remote.bucket import BucketError, DamagedObject, MissingObject
 from broker.remote.requests import Requests
 from broker.remote.spans import Span, unpack_index
-
-
-def moment(time_ms: int) -> str:
-    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 @dataclass(slots=True)

@@ -13,9 +13,8 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from broker.backup.archive import MANIFESTS, Archive, BackupError, Manifest
+from broker.backup.archive import MANIFESTS, Archive, BackupError, Manifest, moment
 from broker.backup.filling import End, share_bytes
-from broker.backup.losses import moment
 from broker.backup.restoring import image_of, take_over
 from broker.config import WORKER_STRIDE
 from broker.metadata.joining.bootstrap import Answer, BootstrapDecision, ClusterInfo, Refuse, Wait

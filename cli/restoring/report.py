@@ -8,8 +8,7 @@ import time
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
-from broker.backup.archive import Manifest
-from broker.backup.losses import moment
+from broker.backup.archive import Manifest, moment
 from cli.restoring.messages import Wanted
 from cli.sizes import size_text
 from raft.core.cluster_id import is_recovery_of

@@ -1,8 +1,11 @@
 """The list of kept backups, and the choice of one by its time."""
 
+from datetime import datetime
+
 import pytest
 
-from broker.backup.archive import LABELS, BackupError, Damaged, Manifest, OwnedArchive, manifest_name
+from broker.backup.archive import LABELS, BackupError, Damaged, Manifest, OwnedArchive, manifest_name, moment
+from chronik._kafka.client.values.moment import read_moment_ms
 from tests.buckets import MemoryBucket
 
 
@@ -38,6 +41,11 @@ def test_a_time_selects_the_newest_backup_at_or_before_it(archive):
             archive.at(time_ms)
     with pytest.raises(BackupError, match="there is no backup;"):
         OwnedArchive(MemoryBucket()).at(5)
+
+
+def test_the_printed_time_of_a_backup_selects_that_backup(archive):
+    publish(archive, 4, 4382)
+    assert archive.at(read_moment_ms(moment(4382), datetime.now())).number == 4
 
 
 @pytest.mark.parametrize("labelled", [True, False])

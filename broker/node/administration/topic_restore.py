@@ -7,8 +7,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from broker.backup.adapting import saved_settings
-from broker.backup.archive import BackupError, Damaged
-from broker.backup.losses import moment
+from broker.backup.archive import BackupError, Damaged, moment
 from broker.backup.topic.choosing import Found, SavedTopic, backup_at, newest_with
 from broker.backup.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
