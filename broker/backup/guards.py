@@ -32,13 +32,23 @@ def lost_guards(old: NodeSettings | None, image: MetadataImage, config: NodeConf
     if old is None:
         return _suspicions(image, now)
     lost = [feature for feature in Feature if feature in old.features and feature not in now]
-    is_reachable = not all(is_loopback(one.host) for one in config.open_listeners)
     unasked = [feature for feature in lost if feature in _WAIVED_BY and not _is_waived(feature, config)]
-    if unasked and is_reachable:
+    if unasked and _is_reachable(config):
         faults = " ".join(_CONSEQUENCES[feature] for feature in unasked)
-        waivers = " ".join(f"--set kafka.{_WAIVED_BY[feature]}=" for feature in unasked)
+        waivers = " ".join(f"--kafka-setting {_WAIVED_BY[feature]}=" for feature in unasked)
         raise BackupError(f"the new cluster would be open. {faults} Give it the old nodes' configuration; or, to run it open, add {waivers}")
-    return [_CONSEQUENCES[feature] for feature in lost]
+    lines = [_CONSEQUENCES[feature] for feature in lost]
+    if Feature.LOGINS in lost and Feature.ACLS in now:
+        lines.append("The ACLs still apply, so a client that does not log in as one of the old users may see no topics.")
+    return lines
+
+
+def _is_reachable(config: NodeConfig) -> bool:
+    """The REST proxy and the schema registry admit whom the Kafka port admits, but may bind another address."""
+    hosts = [one.host for one in config.open_listeners]
+    if config.admin.rest_proxy_port or config.admin.registry_port:
+        hosts.append(config.services_host)
+    return not all(map(is_loopback, hosts))
 
 
 def _is_waived(feature: Feature, config: NodeConfig) -> bool:

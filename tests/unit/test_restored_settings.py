@@ -10,7 +10,7 @@ import pytest
 from broker.backup.adapting import adapt, saved_settings
 from broker.backup.archive import BackupError, Manifest
 from broker.backup.node_settings import live_settings, note_settings
-from broker.config import AuditConfig, ListenerConfig, NodeConfig, StorageConfig
+from broker.config import AdminConfig, AuditConfig, ListenerConfig, NodeConfig, StorageConfig
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL
@@ -198,11 +198,25 @@ def test_what_is_no_span_is_no_pause(text):
 @pytest.mark.parametrize("guard", [LOGINS, ACLS])
 def test_a_restore_does_not_open_a_guarded_cluster_to_the_network_unasked(guard):
     (name,) = guard
-    with pytest.raises(BackupError, match=f"would be open.*--set kafka.{name}=$"):
+    with pytest.raises(BackupError, match=f"would be open.*--kafka-setting {name}=$"):
         restore(node(guard), node())
     assert "The old nodes" in restore(node(guard), node({name: ""}))[1]
     assert "The old nodes" in restore(node(guard), node(host="127.0.0.1"))[1]
     assert restore(node(), node(), cluster(broker_configs={-1: guard}))[1] == ""
+
+
+@pytest.mark.parametrize("port", ["rest_proxy_port", "registry_port"])
+def test_a_service_on_the_network_opens_a_node_whose_kafka_port_is_on_loopback(port):
+    with pytest.raises(BackupError, match="would be open"):
+        restore(node(LOGINS), node(host="127.0.0.1", admin=AdminConfig(**{port: 8082})))
+    local = node(host="127.0.0.1", admin=AdminConfig(services_host="127.0.0.1", **{port: 8082}))
+    assert "The old nodes" in restore(node(LOGINS), local)[1]
+
+
+def test_a_restore_without_logins_says_that_stored_acls_hide_the_topics():
+    saved = cluster(broker_configs={-1: ACLS})
+    assert "ACLs still apply" in restore(node(LOGINS), node(host="127.0.0.1"), saved)[1]
+    assert "ACLs still apply" not in restore(node(LOGINS | ACLS), node(host="127.0.0.1"))[1]
 
 
 def test_other_lost_guards_are_named():
