@@ -48,6 +48,7 @@ def world(monkeypatch):
             log_start_offset=0,
             high_watermark=0,
             tier=SimpleNamespace(end_offset=0),
+            config=SimpleNamespace(restoring=False),
             leadership=lambda: (True, True),
             index=0,
         )
