@@ -1,8 +1,10 @@
 """The replicas and settings of a restored topic."""
 
+from broker.backup.topic.choosing import has_predecessor
 from broker.backup.topic.settings import define
 from broker.metadata.builder import topic_image
-from broker.metadata.records import PartitionSpec, TopicCreated
+from broker.metadata.image import MetadataImage
+from broker.metadata.records import EpochsRetired, PartitionSpec, TopicCreated
 from broker.settings import broker_settings
 
 FOREVER = {"log.retention.ms": "-1"}
@@ -38,3 +40,9 @@ def test_a_value_that_this_version_refuses_is_named_and_left_out():
     found = defined({"segment.ms": "soon"})
     assert found.configs == {}
     assert found.remarks[0].startswith("segment.ms=soon is left out")
+
+
+def test_a_topic_that_was_created_again_has_a_predecessor():
+    topic = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec((1,)),)))
+    retired = [{}, {"orders": EpochsRetired("orders", topic.topic_id, 5)}, {"orders": EpochsRetired("orders", b"e" * 16, 5)}]
+    assert [has_predecessor(MetadataImage(retired_epochs=one), topic) for one in retired] == [False, False, True]

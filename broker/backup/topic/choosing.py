@@ -70,6 +70,12 @@ def newest_with(name: str, bucket: Readable) -> Found | None:
     return None
 
 
+def has_predecessor(image: MetadataImage, topic: TopicImage) -> bool:
+    """Whether another topic had its name before. Running producers create a deleted topic again, so the operator may mean that one."""
+    retired = image.retired_epochs.get(topic.name)
+    return retired is not None and retired.topic_id != topic.topic_id
+
+
 def read_saved(restoration: Restoration, bucket: Readable) -> SavedTopic:
     """The topic that a running restore reads. Raises Damaged if its backup is gone, and BucketError."""
     try:

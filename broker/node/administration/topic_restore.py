@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from broker.backup.adapting import saved_settings
 from broker.backup.archive import BackupError, Damaged, moment
-from broker.backup.topic.choosing import Found, SavedTopic, backup_at, newest_with
+from broker.backup.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with
 from broker.backup.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.levels import RELEASE_0_4, is_finalized, not_finalized_text
@@ -58,6 +58,8 @@ class RestoreRequests:
         saved = SavedTopic.of(manifest, image, image.topics[topic])
         definition = self._define(found, saved)
         remarks = [*_stale_remarks(saved, manifest.time_ms, allow_stale), *definition.remarks]
+        if at_ms is None and has_predecessor(image, saved.topic):
+            remarks.append(f"an earlier topic {topic} was deleted, and this is the one created since; for the earlier one, add --at with a time")
 
         partitions = len(saved.topic.partitions)
         new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
