@@ -62,10 +62,10 @@ async def _caller(view: ClusterView, config: AdminConfig, request: dict[str, Any
 
 
 async def _is_operator(view: ClusterView, config: AdminConfig, request: dict[str, Any], headers: list[list[str]], certificate: str) -> bool:
-    """Whether the admin port would let this request change the cluster. Local programs count too: without logins, the Kafka port is open to them."""
+    """Whether the admin port would let this request change the cluster."""
     from admin_api.access import Gate
 
-    found = await Gate.of_node(view, replace(config, trust_loopback=True)).identify(_scope(request, headers, certificate))
+    found = await Gate.of_node(view, config).identify(_scope(request, headers, certificate))
     return found.operator
 
 

@@ -140,6 +140,7 @@ class Layout:
             "cluster.node_id": node_id,
             "admin_port": self._free.pop(),
             "admin.token": self.token,
+            "admin.trust_loopback": True,  # tests do not know the token, and may administer through the REST proxy
             "schema_registry_port": self._free.pop(),
             "rest_proxy_port": self._free.pop(),
             "data_dir": str(directory / "data"),

@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from admin_api.local_token import FILE, HEADER, LocalToken, proof_for
+from admin_api.registry import serve_rest_proxy
 from admin_api.server import serve
 from broker.config import AdminConfig
 from cli.ctl.admin import Admin
@@ -45,6 +46,24 @@ async def test_what_a_client_without_a_token_may_do(restricted, config, peer, ch
         assert (await client.get("/admin/log%0A")).status_code in (log, 404)  # older versions of Starlette ignore the newline
         for path in ("/health", "/metrics", "/admin/log-level"):
             assert (await client.get(path)).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("config", "peer", "token", "allowed"),
+    [
+        ({}, LOCAL, None, True),
+        ({}, REMOTE, None, False),
+        ({"token": "secret"}, LOCAL, None, False),  # it may be a reverse proxy
+        ({"token": "secret"}, REMOTE, "secret", True),
+        ({"token": "secret", "trust_loopback": True}, LOCAL, None, True),
+    ],
+)
+async def test_the_rest_proxy_has_the_operators_of_the_admin_port(config, peer, token, allowed):
+    gateway = Mock(answers={})
+    serve_rest_proxy(gateway, Mock(), view_of(False), AdminConfig("127.0.0.1", 0, **config))
+    request = {"client": peer, "server": NODE, "scheme": "http", "method": "DELETE", "path": "/v3/clusters/one/topics/orders"}
+    headers = [["host", "localhost"], *([["authorization", f"Bearer {token}"]] if token else [])]
+    assert await gateway.answers["is_operator"](request, headers, "") is allowed
 
 
 @pytest.mark.parametrize("padding", [0, 900_000])
