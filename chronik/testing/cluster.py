@@ -233,6 +233,8 @@ class Cluster:
             timestamp: a datetime or ms since 1970; by default now.
             partitioner: "murmur2" as Kafka's Java client, kafka-python and aiokafka; "crc32" as confluent-kafka by default.
         """
+        if not values:
+            raise ValueError("produce needs at least one value; write None for a tombstone")
         if partitioner not in PARTITIONERS:
             raise ValueError(f"partitioner is {partitioner!r}, but must be one of {', '.join(PARTITIONERS)}")
         offset: int = self._call(
@@ -358,7 +360,7 @@ class Cluster:
         self._call("disk_full", node=node)
 
     def end_faults(self) -> None:
-        """End all faults of requests and disks. Killed and paused nodes are not affected."""
+        """End all faults of requests and disks, and return when the nodes accept records again. Killed and paused nodes are not affected."""
         self._call("end_faults")
 
 

@@ -23,6 +23,7 @@ from wal import system
 READY_S = 30.0 if processes.LINUX else 120.0  # elsewhere a node is no fork, so it repeats the imports
 RESPONSE_S = 10.0
 STOP_S = 15.0
+POLL_S = 0.02
 LOG_LINES = 15
 
 
@@ -77,6 +78,14 @@ class Node:
         line, _, self.received = self.received.partition(b"\n")
         found: dict[str, Any] = json.loads(line)
         return found
+
+    def wait_for_space(self) -> None:
+        """Return when the node has noticed that its disk is no longer full."""
+        end = time.monotonic() + READY_S
+        while self.request()["disk_full"]:
+            if time.monotonic() > end:
+                raise ClusterError(f"the disk of node {self.node_id} is still full; make room in {self.layout.directory}")
+            time.sleep(POLL_S)
 
     def exited(self) -> ClusterError:
         """Clean up after the process has exited unexpectedly; returns the error to raise."""
@@ -173,6 +182,8 @@ class Cluster:
         self._faults.clear()
         self.send_faults()
         self.fail_disk(self.nodes.values())
+        for node in list(self.running()):
+            node.wait_for_space()
 
     def hits(self, number: int) -> int:
         """Number of requests that fault `number` has affected, also after its end."""

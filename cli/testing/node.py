@@ -70,7 +70,8 @@ class Commands:
                 self._store.disk_full = True  # otherwise the node would notice it only when it needs more space
             if "faults" in command:
                 self._faults.apply(Fault(*fault) for fault in command["faults"])
-            self.send({"dropped": self._faults.drop_connections() if command.get("drop_connections") else 0})
+            dropped = self._faults.drop_connections() if command.get("drop_connections") else 0
+            self.send({"dropped": dropped, "disk_full": self._store.disk_full})
 
 
 def run_test_node(control: socket.socket) -> int:

@@ -108,7 +108,7 @@ def test_a_full_disk_refuses_records_until_it_has_space(kafka: Cluster) -> None:
     kafka.disk_full()
     assert refused()
     kafka.end_faults()
-    kafka.wait_for(lambda: not refused(), timeout=60)
+    assert not refused()
 
 
 def test_a_killed_leader_is_replaced_and_restarts_with_its_data(kafka_cluster: Cluster) -> None:

@@ -87,6 +87,11 @@ def test_a_wrong_argument_is_refused_and_the_broker_goes_on(broker, arguments, e
     assert broker.produce("wrong", "x") == before + 1
 
 
+def test_a_call_without_values_is_refused(broker):
+    with pytest.raises(ValueError, match="None for a tombstone"):
+        broker.produce("wrong", key="ada")
+
+
 @pytest.mark.slow
 def test_deserializers_read_what_is_written_with_a_schema(broker):
     registry = SchemaRegistryClient(broker.schema_registry_config())
