@@ -215,6 +215,10 @@ def test_the_tutorial(user):
         printed = user.run(*programs[program], *arguments, text=text.replace("\\n", "\n"))
         assert printed.partition(" in ")[0].split() == expected.partition(" in ")[0].split()
     assert len(steps) >= 7 and b"orders" in json.dumps(user.http("/console/api/topics")).encode()
+    task = f"/admin/tasks/{user.http('/admin/cluster/restart', {'node_ids': [2]})['id']}"
+    user.wait("the restart of node 2", lambda: user.http(task)["state"] == "done")
+    assert (user.folder / "chronik-dev/node-2/node.log").read_text("utf-8").count("Ready after") == 2
+    nodes = psutil.Process(dev.pid).children(recursive=True)
     dev.terminate()
     assert dev.wait(60) == 0
     user.wait_ended(nodes)
