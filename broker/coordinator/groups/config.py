@@ -38,5 +38,11 @@ class GroupConfig(NamedTuple):
             number("offset.metadata.max.bytes"),
             number("offsets.retention.minutes") * _MINUTE_MS,
             number("offsets.retention.check.interval.ms"),
-            parse_pause(settings.get(RETENTION_PAUSE)),
         )
+
+    def with_retention_of(self, settings: Mapping[str, object]) -> GroupConfig:
+        """A restore stores these settings in `__meta`, so they arrive after the node's start."""
+        minutes = settings.get("offsets.retention.minutes")
+        if not isinstance(minutes, int):
+            return self
+        return self._replace(retention_ms=minutes * _MINUTE_MS, pause=parse_pause(settings.get(RETENTION_PAUSE)))

@@ -118,7 +118,7 @@ class GroupsMachine:
     ) -> None:
         """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`."""
         self._config = config
-        self._settings = settings
+        self._settings = settings or {}
         self._clock = clock
         self._memory = memory
         self._kinds = kinds or {}
@@ -461,7 +461,7 @@ class GroupsMachine:
 
     def _expire_offsets(self) -> None:
         self._schedule_expiry()
-        config = GroupConfig.parse(self._settings) if self._settings else self._config  # `__meta` adds settings after the start
+        config = self._config.with_retention_of(self._settings)
         self._for_all(lambda group_id: self._deleter.expire(group_id, self._wall_time_ms(), config))
 
     def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:

@@ -87,7 +87,7 @@ def test_subscriptions_are_decoded_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
     groups = Groups()
     groups.stable_group(5, metadata=subscription("t"))
     monkeypatch.setattr("broker.coordinator.groups.group.STEP_SUBSCRIPTION_BYTES", len(subscription("t")))
-    steps = list(Deleter(CONFIG, groups.machine.state, groups.machine.rebalancer.find).delete_offsets("g", [("t", 0), ("u", 0)]))
+    steps = list(Deleter(groups.machine.state, groups.machine.rebalancer.find).delete_offsets("g", [("t", 0), ("u", 0)]))
     assert [step.again for step in steps] == [True] * 4 + [False]
     assert steps[-1].response == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ("u", 0): ErrorCode.NONE}
 

@@ -12,7 +12,7 @@ from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
-from broker.settings.pause import Pause
+from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, marker, subscription
 
@@ -238,7 +238,9 @@ class TestRetention:
         assert groups.fetch().offset == -1 and groups.state() == "none"
 
     def test_a_pause_does_not_count(self) -> None:
-        groups = Groups(GroupConfig(retention_ms=DAY_MS, retention_check_ms=600_000, pause=Pause(0, 1 << 60)))
+        config = GroupConfig().with_retention_of({"offsets.retention.minutes": 1440, RETENTION_PAUSE: f"0-{10**14}"})
+        assert config.retention_ms == DAY_MS
+        groups = Groups(config)
         groups.commit_offset(3)
         groups.advance(2 * DAY_MS)
         assert groups.fetch().offset == 3

@@ -130,6 +130,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), jobs=lambda: Jobs(delayed=3))
     parts = {
         "mirrors": SimpleNamespace(running={}),
+        "restores": SimpleNamespace(standings={}),
         "retention": retention,
         "cleaning": cleaning,
         "scrubbing": scrubbing,
