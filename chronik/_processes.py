@@ -323,7 +323,8 @@ else:
         import ctypes
 
         parent = os.getppid()
-        if LINUX and ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number) == 0:
+        prctl = getattr(ctypes.CDLL(None), "prctl", None) if LINUX else None
+        if prctl is not None and prctl(_PR_SET_PDEATHSIG, number) == 0:
             return
 
         def watch() -> None:

@@ -86,7 +86,10 @@ def as_user(cluster: Cluster, *command: str, user: str = "admin") -> tuple[int, 
 def produced(producer: Producer, topic: str) -> int:
     """The error of one record, 0 = none."""
     codes: list[int] = []
-    producer.produce(topic, b"x", on_delivery=lambda error, _: codes.append(error.code() if error else 0))
+    try:
+        producer.produce(topic, b"x", on_delivery=lambda error, _: codes.append(error.code() if error else 0))
+    except KafkaException as error:  # librdkafka's thread has already got the topic's metadata
+        return error.args[0].code()
     assert producer.flush(30) == 0
     return codes[0]
 

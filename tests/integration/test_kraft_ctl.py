@@ -149,6 +149,7 @@ def test_aborted_records_are_not_shown(cluster: ProcessCluster) -> None:
     wait_until("the last marker", lambda: text("consume", "transactions") == "0\n2\n4\n")
     assert text("consume", "transactions", "--last", "2") == "2\n4\n"  # markers and aborted records use offsets, too
     assert text("consume", "transactions", "--group", "of-transactions") == "0\n2\n4\n"
+    text("group", "delete", "of-transactions", "--yes")
 
 
 def test_a_group_reads_each_record_once_over_several_commands() -> None:
@@ -160,6 +161,7 @@ def test_a_group_reads_each_record_once_over_several_commands() -> None:
     assert sorted(int(line) for lines in read for line in lines) == list(range(20))
     assert ask("group", "describe", "shell")["lag"] == 0
     assert "group reset" in text("consume", "in-group", "-g", "shell", "--last", "1", code=Exit.USAGE)
+    text("group", "delete", "shell", "--yes")
 
 
 def test_old_records_are_deleted() -> None:
