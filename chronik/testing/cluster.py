@@ -234,7 +234,7 @@ class Cluster:
             partitioner: "murmur2" as Kafka's Java client, kafka-python and aiokafka; "crc32" as confluent-kafka by default.
         """
         if not values:
-            raise ValueError("produce needs at least one value; write None for a tombstone")
+            raise ClusterError("produce needs at least one value; write None for a tombstone")
         if partitioner not in PARTITIONERS:
             raise ValueError(f"partitioner is {partitioner!r}, but must be one of {', '.join(PARTITIONERS)}")
         offset: int = self._call(

@@ -53,7 +53,7 @@ def test_a_consumer_receives_produced_records_and_its_commits_are_visible(kafka:
 
 async def test_a_cluster_works_in_a_coroutine() -> None:
     async with Cluster(settings={"auto.create.topics.enable": False}) as kafka:
-        for use in (kafka.records, kafka.produce):
+        for use in (kafka.records, lambda topic: kafka.produce(topic, "x")):
             with pytest.raises(ClusterError, match="there is no topic 'missing'; create it with"):
                 use("missing")
         kafka.create_topic("orders", config={"cleanup.policy": "compact"})

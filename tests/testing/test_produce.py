@@ -88,7 +88,7 @@ def test_a_wrong_argument_is_refused_and_the_broker_goes_on(broker, arguments, e
 
 
 def test_a_call_without_values_is_refused(broker):
-    with pytest.raises(ValueError, match="None for a tombstone"):
+    with pytest.raises(ClusterError, match="None for a tombstone"):
         broker.produce("wrong", key="ada")
 
 
