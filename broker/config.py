@@ -348,6 +348,18 @@ class AuditConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class HealthCheckConfig:
+    """The operator's own check. Command and URL count as secrets, because they may contain a password."""
+
+    SECTION = "health_check"
+    command: str = key(Kind.TEXT, "", "Shell command that must exit with 0, or the node is not ready (docs/operations/monitoring.md).", secret=True)
+    url: str = key(Kind.TEXT, "", "Instead of the command: an http or https URL that must answer GET with a status of 2xx.", secret=True)
+    interval_ms: int = key(Kind.MS, 10_000, "Time from the start of one check to the next.", 500, 3_600_000)
+    timeout_ms: int = key(Kind.MS, 5_000, "Time after which a check has failed, and its command is killed.", 100, 600_000)
+    failures: int = key(Kind.INT, 3, "Failed checks in a row that take the node out of readiness. One that passes brings it back.", 1, 1000)
+
+
+@dataclass(frozen=True, slots=True)
 class RemoteConfig:
     SECTION = "remote"
     url: str = key(Kind.TEXT, "", "Bucket and prefix: s3://, gs://, az:// or file://. `config check` tries it.")
@@ -427,6 +439,7 @@ class NodeConfig:
     network: NetworkConfig = field(default_factory=NetworkConfig)
     kafka: Mapping[str, str] = field(default_factory=dict, repr=False)
     audit: AuditConfig = field(default_factory=AuditConfig)
+    health_check: HealthCheckConfig = field(default_factory=HealthCheckConfig)
     issuer: Issuer | None = None
     """Of bearer tokens, from the settings without a listener's prefix."""
     workers: WorkersConfig = field(default_factory=WorkersConfig)

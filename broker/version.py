@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from functools import cache
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
@@ -12,6 +13,7 @@ from chronik import _packages
 from wal import entry
 
 VERSION = chronik.__version__
+COMMAND_NAMES = ("chronik-server", "kraft-server")
 KAFKA_PROTOCOL = "4.4"
 RAFT_PROTOCOL = 1
 
@@ -56,7 +58,13 @@ def how_to_run_compiled() -> str | None:
     return "; ".join(filter(None, steps))
 
 
+def command_name() -> str:
+    """The name under which the server was called."""
+    called = Path(sys.argv[0]).name.removesuffix(".exe")
+    return called if called in COMMAND_NAMES else COMMAND_NAMES[0]
+
+
 def describe() -> str:
     known = revision()
     parts = [f"Kafka protocol {KAFKA_PROTOCOL}", f"Raft protocol {RAFT_PROTOCOL}", *([f"revision {known}"] if known else []), running()]
-    return f"chronik-server {VERSION} ({', '.join(parts)})"
+    return f"{command_name()} {VERSION} ({', '.join(parts)})"

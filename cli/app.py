@@ -33,6 +33,9 @@ app.add_typer(certificates.app, name="certificates")
 ConfigFlag = Annotated[
     str | None, typer.Option("--config", help="TOML file or server.properties. Default: CHRONIK_CONFIG, then /etc/chronik/chronik.toml.")
 ]
+EnvFileFlag = Annotated[  # only for the help: `cli.main` takes it out of the arguments
+    list[str] | None, typer.Option("--env-file", help="File with NAME=value lines, for any command; may be repeated. The environment overrides it.")
+]
 KafkaPortFlag = Annotated[str | None, typer.Option("--kafka-port", help="Port of the Kafka listener.")]
 KafkaHostFlag = Annotated[str | None, typer.Option("--kafka-host", help="Address that the Kafka listener binds.")]
 AdminPortFlag = Annotated[str | None, typer.Option("--admin-port", help="HTTP port for health, administration and metrics.")]
@@ -114,6 +117,7 @@ def _version_and_exit(wanted: bool) -> None:
 @app.callback()
 def root(
     show_version: Annotated[bool, typer.Option("--version", help="Print the version and exit.", callback=_version_and_exit, is_eager=True)] = False,
+    env_file: EnvFileFlag = None,
 ) -> None:
     """Global flags."""
 
@@ -136,6 +140,7 @@ def _check_restore_flags(restore_from: str | None, restore_at: str | None, allow
 @app.command()
 def start(
     config: ConfigFlag = None,
+    env_file: EnvFileFlag = None,
     kafka_port: KafkaPortFlag = None,
     kafka_host: KafkaHostFlag = None,
     admin_port: AdminPortFlag = None,

@@ -14,6 +14,7 @@ from enum import IntEnum
 from pathlib import Path
 
 import chronik
+from broker.version import command_name
 from chronik import _processes as processes
 from chronik._base.address import AddressError
 from chronik._base.errors import UNREADABLE, DamageError, DataDirectoryError, DiskFullError, FlushError, InvariantError
@@ -57,7 +58,7 @@ def next_command(*arguments: str) -> str:
     import shutil  # slow to import, and needed only for messages
 
     script = Path(sys.argv[0]).absolute()
-    if script.name != system.program_name("chronik-server"):
+    if script.name != system.program_name(command_name()):
         script = Path(sys.executable).with_name(system.program_name("chronik-server"))
     if not script.exists():
         return system.command_line([*chronik.program(), *arguments])

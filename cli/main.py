@@ -1,4 +1,4 @@
-"""Entry point of `chronik-server`: runs the command, and prints errors as one line with an exit code.
+"""Entry point of `chronik-server`, which is also installed as `kraft-server`: runs the command, and prints errors as one line with an exit code.
 
 A simple `start` is parsed here, without the command-line libraries, because importing them takes 150 ms.
 """
@@ -91,14 +91,26 @@ def _run(arguments: Sequence[str]) -> int:
         config, flags = simple
         return run(load(flags, os.environ, find_file(config, os.environ)))
     interpreter.resume_collector()
+    from broker.version import command_name
     from cli.app import app
     from cli.help import help_text
 
-    if (text := help_text(app, arguments, "chronik-server")) is not None:
+    if (text := help_text(app, arguments, command_name())) is not None:
         print(text)
         return 0
-    app(list(arguments), prog_name="chronik-server")
+    app(list(arguments), prog_name=command_name())
     return 0
+
+
+def _read_env_files(arguments: Sequence[str]) -> list[str]:
+    """Returns the other arguments."""
+    from cli import env_file
+
+    files, others = env_file.split_flag(arguments)
+    if files:
+        for warning in env_file.apply(files, os.environ):
+            print(f"warning: {warning}", file=sys.stderr)
+    return others
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -109,7 +121,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     from cli.exits import Exit, StartError
 
     try:
-        sys.exit(_run(with_default_command(sys.argv[1:] if arguments is None else arguments)))
+        others = _read_env_files(sys.argv[1:] if arguments is None else arguments)
+        sys.exit(_run(with_default_command(others)))
     except ConfigError as error:
         for problem in error.problems:
             print(f"error: {problem}", file=sys.stderr)

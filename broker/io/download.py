@@ -18,7 +18,9 @@ BYTES_MAX = 1024 * 1024
 TIMEOUT_S = 10
 
 
-def download(url: str, ca_file: str = "", ca_password: str = "", *, form: bytes | None = None, headers: Sequence[tuple[str, str]] = ()) -> bytes:
+def download(
+    url: str, ca_file: str = "", ca_password: str = "", *, form: bytes | None = None, headers: Sequence[tuple[str, str]] = (), timeout_s: float = 0
+) -> bytes:
     """`ca_file` "": trust the authorities of this machine. `form`: the body of a POST. Raises OSError or ValueError."""
     parts = urlsplit(url)
     opener = request.OpenerDirector()
@@ -30,7 +32,7 @@ def download(url: str, ca_file: str = "", ca_password: str = "", *, form: bytes 
     if parts.hostname and not is_loopback(parts.hostname):
         opener.add_handler(request.ProxyHandler())
     try:
-        with opener.open(url, form, timeout=TIMEOUT_S) as response:
+        with opener.open(url, form, timeout=timeout_s or TIMEOUT_S) as response:
             document: bytes = response.read(BYTES_MAX + 1)
     except HTTPError as error:
         error.close()

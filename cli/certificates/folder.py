@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.io.pem import read_pem
+from broker.version import command_name
 from chronik._kafka.client.values.text import quoted
 from cli.certificates.authority import NAME_BYTES_MAX, Pair, for_client, for_node, new_authority, read_authority
 
@@ -77,7 +78,7 @@ def _authority(folder: Path, purpose: str) -> Pair:
     try:
         return read_authority(read_pem(str(path)))
     except FileNotFoundError:
-        raise ValueError(f"{path} does not exist; name the folder of `chronik-server certificates create` with --dir") from None
+        raise ValueError(f"{path} does not exist; name the folder of `{command_name()} certificates create` with --dir") from None
     except ValueError as error:
         raise ValueError(f"{path} cannot sign: {error}; restore the original file, or create new certificates") from None
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from itertools import combinations
 from pathlib import Path
 
 import msgspec
 
 from broker.config import (
+    HealthCheckConfig,
     NodeConfig,
 )
 from broker.remote.bucket import problems_of
@@ -46,6 +49,7 @@ def check_relations(settings: Settings) -> None:
     problems.extend(problems_of(config.remote))
     _check_wal_dir(settings)
     _check_protection(settings, config)
+    problems.extend(_health_check_problems(config.health_check))
     problems.extend(
         f"kafka_tls.{name} is set, but the Kafka port has no TLS; set kafka_tls.cert_file, or remove it"
         for name in ("key_file", "client_ca_file")
@@ -87,6 +91,16 @@ def _check_wal_dir(settings: Settings) -> None:
     given, expected = settings.inputs.wal_dir, data_dir(settings) / "wal"
     if given and Path(given).absolute() != expected:
         settings.problems.append(f"cluster.storage.wal_dir is {given}, but the log is always in {expected}; to use another disk, move data_dir there")
+
+
+def _health_check_problems(check: HealthCheckConfig) -> Iterator[str]:
+    url = check.url
+    if url and check.command.strip():
+        yield "health_check.command and health_check.url are both set; keep one, or let the command ask the URL"
+    elif url and not re.fullmatch(r"(?i)https?://[!-~]+", url):
+        yield "health_check.url must begin with http:// or https://, and have only ASCII characters without blanks"
+    elif "@" in url.partition("//")[2].partition("/")[0]:
+        yield "health_check.url cannot contain a user; set health_check.command to a call of curl instead"
 
 
 def _check_protection(settings: Settings, config: NodeConfig) -> None:

@@ -63,6 +63,7 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     settings.problems += settings.invalid.values()
     _read_paths(settings)
     _read_token(settings)
+    settings.values["health_check.url"] = bare(settings.text("health_check.url"))
     _read_advertised_host(settings)
     read_listeners(settings, jaas)
     if not settings.problems:

@@ -35,7 +35,7 @@ def runs_here(info: Mapping[str, Any]) -> bool:
         command = " ".join(psutil.Process(info["pid"]).cmdline())
     except psutil.Error:
         return False
-    return "chronik" in command and os.path.isdir(info["paths"]["data"])
+    return ("chronik" in command or "kraft-server" in command) and os.path.isdir(info["paths"]["data"])
 
 
 def check_connection(node: str, address: str, what: str, remedy: str) -> Finding:

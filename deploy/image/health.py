@@ -15,7 +15,7 @@ def is_for_a_node(variables: Iterable[str], processes: Path) -> bool:
         return True
     for file in processes.glob("[0-9]*/cmdline"):
         with suppress(OSError):  # the process has ended
-            if re.search(rb"chronik-server|-m\0chronik\0|kafka-server-start|/docker/run|/run\.sh", file.read_bytes()):
+            if re.search(rb"chronik-server|kraft-server|-m\0chronik\0|kafka-server-start|/docker/run|/run\.sh", file.read_bytes()):
                 return True
     return False
 

@@ -122,6 +122,10 @@ def test_the_administration_is_installed_under_both_names(installed: Path, proje
     assert done.stdout.startswith(f"Usage: {name} topic"), done.stderr
 
 
+def test_the_server_is_installed_under_both_names(installed: Path, project: Path) -> None:
+    assert run(installed / "kraft-server", "start", "--help", where=project).stdout.startswith("Usage: kraft-server start")
+
+
 def test_the_sources_run_when_asked_for(installed: Path, tmp_path: Path) -> None:
     assert run(installed / "chronik-server", "version", where=tmp_path, **{VARIABLE: "0"}).stdout.endswith(", interpreted)\n")
 

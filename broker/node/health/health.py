@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from broker.config import HealthCheckConfig
 from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
@@ -15,6 +16,7 @@ from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.mirrors import mirror_problems
 from broker.node.health.near_limits import cluster_uses, near_limits, node_uses
 from broker.node.health.neighbours import Follower, Neighbours, NodeReport
+from broker.node.health.own_check import OwnCheck
 from broker.node.health.problem_log import ProblemLog
 from broker.node.health.problems import (
     DEGRADED,
@@ -66,6 +68,8 @@ class Health:
         self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
+        check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port
+        self._own_check = OwnCheck(check, base.node_id, base.tasks.spawn)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
@@ -79,6 +83,7 @@ class Health:
         self._base.troubles.tick(now_ms)
         self.disk.run(now_ms)
         self._certificates.run(now_ms)
+        self._own_check.run(now_ms)
         if self._progress.member is not None:
             self.neighbours.run(now_ms, self.leader_id())
         if self._progress.stage == "ready":
@@ -220,7 +225,7 @@ class Health:
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems
-        found += trouble_problems(base.troubles, node) + self._forecast.problems(node)
+        found += trouble_problems(base.troubles, node) + self._forecast.problems(node) + self._own_check.problems()
         return found + self._certificates.problems(base.wall_time_ms()) + self._stall()
 
     def _stall(self) -> list[Problem]:
