@@ -1,0 +1,27 @@
+"""Errors and warnings of queries. Their texts say what happened and what to do."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+Kind = Literal["query", "not_found", "denied", "unreachable", "no_registry", "failed", "stopped"]
+
+
+class SqlError(Exception):
+    """A query has no result. `kind` says why:
+
+    query: a mistake in the query or its arguments. not_found, denied: a topic or schema. unreachable: a broker or the registry; a scan tries again.
+    no_registry: none is known. stopped: on request. failed: anything else.
+    """
+
+    def __init__(self, kind: Kind, text: str) -> None:
+        super().__init__(kind, text)
+        self.kind = kind
+        self.text = text
+
+    def __str__(self) -> str:
+        return self.text
+
+
+class SqlWarning(UserWarning):
+    """A result lacks something: records do not fit the columns of their topic, or could not be decoded."""

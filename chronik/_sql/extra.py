@@ -1,0 +1,24 @@
+"""Finds out whether the extra `chronik[sql]` is installed, without importing it."""
+
+from __future__ import annotations
+
+import shlex
+from importlib.util import find_spec
+from pathlib import Path
+
+from chronik import _origin
+
+REQUIREMENTS = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26"}
+"""Those of the extra in pyproject.toml, by module."""
+
+
+def missing() -> str | None:
+    """None if queries can run; otherwise a message with the command that installs what they need.
+
+    The command names the libraries. `pip install chronik[sql]` would ask an index for Chronik, which is on none, or build it again.
+    """
+    if all(map(find_spec, REQUIREMENTS)):
+        return None
+    command = shlex.join([*_origin.install_command(Path(__file__).parents[2]), *REQUIREMENTS.values()])
+    with_chronik = "pip install '.[sql]' in a clone, or pip install 'chronik[sql] @ git+URL'"
+    return f"SQL needs DuckDB and pyarrow, the extra chronik[sql]. Run: {command} (a new installation gets them by {with_chronik})"

@@ -1,0 +1,83 @@
+"""The interface through which queries read a cluster and its schema registry.
+
+All arguments and results can be encoded by msgspec, so a source may be in another process.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from msgspec import Struct
+
+
+class Range(Struct, frozen=True):
+    """The offsets of one partition that a read_committed consumer can read."""
+
+    partition: int
+    log_start_offset: int
+    last_stable_offset: int
+
+
+class Topic(Struct, frozen=True):
+    """A topic at one moment. `id` tells it from a later topic of the same name."""
+
+    name: str
+    id: bytes
+    ranges: tuple[Range, ...]
+
+
+class Piece(Struct, frozen=True):
+    """Whole record batches of one partition, without control batches and aborted transactions. The first may begin before the requested offset."""
+
+    partition: int
+    next_offset: int
+    batches: bytes
+
+
+class Fetched(Struct, frozen=True):
+    """`throttled`: a quota delays this client, so a response without records is no fault."""
+
+    pieces: tuple[Piece, ...]
+    throttled: bool = False
+
+
+class Reference(Struct, frozen=True):
+    name: str
+    subject: str
+    version: int
+
+
+class Schema(Struct, frozen=True):
+    """`kind`: AVRO, JSON or PROTOBUF. For Protobuf, `text` is a descriptor in base64, which registries return for `format=serialized`."""
+
+    kind: str
+    text: str
+    references: tuple[Reference, ...] = ()
+
+
+class Source(Protocol):
+    """The methods block, and raise SqlError. An engine calls one at a time, but from any thread."""
+
+    def topics(self) -> list[str]:
+        """The names of the topics that the user may see."""
+
+    def describe(self, topic: str) -> Topic:
+        """The current ranges of all partitions."""
+
+    def offsets_at(self, topic: str, partitions: list[int], time_ms: int) -> dict[int, int]:
+        """By partition, the first offset with a timestamp of at least `time_ms`; -1 if there is none."""
+
+    def fetch(self, topic: str, topic_id: bytes, offsets: dict[int, int], bytes_max: int) -> Fetched:
+        """Batches from these offsets, of some of the partitions; the first partition has precedence. `bytes_max` is per partition.
+
+        One attempt: the caller repeats it after an error of the kind "unreachable". Records that were deleted are an error.
+        """
+
+    def schema(self, name: int | str) -> Schema | None:
+        """The schema of an id or guid; None if the registry has none."""
+
+    def versions(self, subject: str) -> list[int]:
+        """The versions of a subject, also soft-deleted ones. Empty if there is no such subject."""
+
+    def version(self, subject: str, version: int) -> Schema | None:
+        """One version, also if it is soft-deleted."""
