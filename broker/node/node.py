@@ -33,6 +33,7 @@ from broker.node.administration.task_runner import TaskRunner
 from broker.node.administration.tunnels import Tunnels
 from broker.node.apis import register_all
 from broker.node.broker import ServingBroker
+from broker.node.health.addresses import client_addresses
 from broker.node.health.error_watch import ErrorWatch
 from broker.node.health.exposure import PortWarnings
 from broker.node.health.health import Health
@@ -195,7 +196,7 @@ class Node:
         questions: dict[str, Callable[..., Any]] = {
             "alive": lambda: sorted(self.health.alive()),
             "cluster": self.view.cluster,
-            "node": self.view.node_info,
+            "node": lambda: {**self.view.node_info(), "addresses": client_addresses(self.base)},
             "tasks": self._movement.tasks,
             "mirrors": self._operations.mirrors.listed,
             "remote": self._operations.remote.status,

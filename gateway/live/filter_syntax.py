@@ -13,7 +13,7 @@ CONDITIONS_MAX, CHARACTERS_MAX = 20, 2_000
 
 _OPERATORS = {"===": "=", "==": "=", "!==": "!=", "<>": "!=", "=~": "~"} | {one: one for one in ("!=", "!~", ">=", "<=", "=", "~", "<", ">")}
 _OPERATOR = "|".join(map(re.escape, sorted(_OPERATORS, key=len, reverse=True)))
-_SUBJECT = r"key|value|header\.[^=!~<>]+|\$[^=!~<>]*"
+_SUBJECT = r"key|value|task|header\.[^=!~<>]+|\$[^=!~<>]*"
 _CONDITION = re.compile(f"({_SUBJECT})({_OPERATOR})(.*)", re.DOTALL)
 _WITH_COLON = re.compile(r"([A-Za-z_]\w*):([^/].*)", re.ASCII | re.DOTALL)
 _TYPOGRAPHIC = re.compile("[“„]([^“”]*)[”“]|‘([^‘’]*)’")
@@ -195,4 +195,6 @@ def _condition(found: re.Match[str], token: _Token, is_last: bool) -> Condition:
     is_comparison = operator not in ("~", "!~")
     if token.is_plain and is_comparison and not is_last:
         wanted = wanted.removesuffix(",")
+    if subject == "task":  # the name of a Celery task
+        subject = "header.task"
     return Condition(subject, operator, wanted, token.is_plain and operator in ("=", "!=") and "*" in wanted)

@@ -349,7 +349,7 @@ def test_a_streams_group_shows_its_tasks_and_lag(console, client):
     wait_until("the tasks", lambda: client.coordinator("totals").ask(join, StreamsGroupHeartbeatResponse).active_tasks)
     console.open("groups/totals")
     console.sees("Kindstreams", "0_0, 0_1, 0_2")
-    expect(console.row("orders").first.get_by_role("cell").last).to_contain_text(" d")
+    expect(console.row("orders").first.get_by_role("cell").nth(3)).to_contain_text(" d")
     console.photograph("streams")
 
 
@@ -375,6 +375,74 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
     assert (second.key, second.value, second.headers) == (first.key, b"resize", first.headers)
     console.open("groups?search=workers")
     expect(console.row("workers").get_by_role("cell").nth(5)).to_have_text("1")
+
+
+def celery_task(name, number, *marks):
+    envelope = {"headers": {"argsrepr": f"({number}, {LARGEST})", "kwargsrepr": "{'to': 'Zoë'}", "retries": 2, "eta": None}, "properties": {}}
+    task_id = b"5c1f0b7e-%d" % number
+    headers = (
+        ("task", name.encode()),
+        ("id", task_id),
+        ("content-type", b"application/x-python-serialize"),
+        ("kombu", json.dumps(envelope).encode()),
+    )
+    return Record(0, START_MS, task_id, b"\x80\x04K\x01.", (*headers, *marks))
+
+
+def test_celery_tasks_and_their_dead_letters_are_shown_and_filtered_by_name(console, client):
+    create(client, "celery", [b"no task"])
+    origin = {"topic": b"celery", "partition": b"0", "offset": b"1", "group": b"celery"}
+    marks = [(f"__dlq.errors.{name}", value) for name, value in origin.items()]
+    list(Producer(client, "celery").write([celery_task("shop.mail", 1), celery_task("shop.mail_all", 2), celery_task("a b*", 3, *marks)]))
+    names = console.page.locator("td.task")
+    console.open("topics/celery")
+    expect(names).to_have_text(["a b*", "shop.mail_all", "shop.mail", "–"])
+    expect(console.row("5c1f0b7e-2")).to_contain_text(f"(2, {LARGEST}) {{'to': 'Zoë'}}")
+    console.page.get_by_text("5c1f0b7e-3").click()
+    console.sees("retries: 2", "Show the original")
+    console.photograph("tasks")
+    console.button("shop.mail").click()
+    expect(names).to_have_text(["shop.mail"])
+    expect(console.page.get_by_label("Filter")).to_have_value("task=shop.mail")
+    console.fill({"Filter": "task=shop.*"})
+    console.button("Search").click()
+    expect(names).to_have_text(["shop.mail_all", "shop.mail"])
+    console.open("topics/celery")
+    console.button("a b*").click()
+    expect(names).to_have_text(["a b*"])
+
+
+def test_the_overview_has_the_addresses_for_clients(console, cluster):
+    console.page.context.grant_permissions(["clipboard-read"])
+    console.open("")
+    console.button("Copy the bootstrap servers of Kafka").click()
+    assert console.page.evaluate("navigator.clipboard.readText()") == cluster.bootstrap
+    console.sees("Kafka PLAINTEXT", f"http://127.0.0.1:{cluster.nodes[1].environment['CHRONIK_SCHEMA_REGISTRY_PORT']}")
+    console.photograph("addresses")
+
+
+def test_a_click_anywhere_on_a_row_opens_it_unless_it_selects_text(console):
+    console.open("topics")
+    console.row("orders").get_by_text("in sync").click()
+    value, details = console.page.locator("td.value code").first, console.page.locator("tr.details")
+    value.click()
+    expect(details).to_contain_text('"order": 119')
+    value.click()
+    expect(details).to_have_count(0)
+    value.drag_to(value, source_position={"x": 2, "y": 5}, target_position={"x": 100, "y": 5})
+    assert '"order"' in console.page.evaluate("String(getSelection())")
+    assert "open=" not in console.page.url
+    console.button("2026-01-01 00:01:59.000").press("Enter")
+    expect(details).to_have_count(1)
+
+
+def test_a_phone_has_records_and_lag_on_its_first_screen(console):
+    console.page.set_viewport_size({"width": 390, "height": 664})  # what Safari leaves of 844
+    wanted = {"topics?search=orders": "120", "topics/orders": '{"order": 118,', "groups?search=billing": "90", "groups/billing": "33"}
+    for view, text in wanted.items():
+        console.open(view)
+        expect(console.page.get_by_role("cell").filter(has_text=re.compile("^ ?" + re.escape(text))).first).to_be_in_viewport(ratio=0.99)
+        console.photograph("first screen " + re.sub(r"\W", " ", view))
 
 
 def test_mirrors_show_their_topics(console, cluster, tmp_path):

@@ -9,8 +9,10 @@ from typing import Any
 from fastapi import APIRouter, Response
 
 from broker.network.phases import PHASES
+from broker.node.health.addresses import ClientAddress
 from broker.node.health.history import INTERVAL_S, SAMPLES
 from broker.version import VERSION
+from chronik._base.address import join_address
 from chronik._kafka.security.acls import Resource
 from gateway.console.visit import Int, Name, Reading, answer
 from gateway.node import Refused
@@ -38,12 +40,30 @@ def session(visit: Reading) -> Response:
 
 
 @routes.get("/overview")
-def overview(visit: Reading) -> Response:
+def overview(visit: Reading, host: Name = "localhost") -> Response:
+    """`host`: the one under which the browser has reached this node."""
     visit.check_sees_status()
     cluster, details = visit.node.ask("cluster"), visit.ask_all("node")
     for member in cluster["members"]:
         member["details"] = details.get(member["node_id"])
-    return answer({**cluster, "tasks": sorted(visit.node.ask("tasks"), key=lambda task: task["state"] != "running")})
+    addresses = [ClientAddress(*fields) for node in details.values() for fields in node.get("addresses", ())]
+    tasks = sorted(visit.node.ask("tasks"), key=lambda task: task["state"] != "running")
+    return answer({**cluster, "tasks": tasks, "services": services(addresses, host.strip("[]"))})
+
+
+def services(addresses: Iterable[ClientAddress], used_host: str) -> list[Json]:
+    """One row for each service and protocol, with the addresses of all its nodes."""
+    texts: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for one in addresses:
+        text = join_address(one.host or used_host, one.port)
+        protocol = one.protocol
+        if protocol.startswith("http"):
+            text = one.url or f"{protocol}://{text}"
+            protocol = text.partition(":")[0].upper()
+        if one.mechanisms:
+            protocol += f" with {', '.join(one.mechanisms)}"
+        texts[one.service, protocol].append(text)
+    return [{"service": service, "protocol": protocol, "addresses": list(dict.fromkeys(found))} for (service, protocol), found in texts.items()]
 
 
 @routes.get("/history")

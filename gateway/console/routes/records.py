@@ -22,6 +22,7 @@ from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets, offset
 from chronik._kafka.dead_letters import origin_of, unmarked
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
+from gateway.console.celery_tasks import task_of
 from gateway.console.display import PARTS, Display, plain
 from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges
@@ -76,7 +77,7 @@ def _matcher(search: Search, display: Display) -> Callable[[Record], bool]:
 
 
 def _row(display: Display, partition: int, record: Record, characters_max: int) -> dict[str, Any]:
-    row = {"partition": partition, "offset": record.offset, "timestamp": record.timestamp}
+    row = {"partition": partition, "offset": record.offset, "timestamp": record.timestamp, "task": task_of(record, characters_max)}
     return row | {str(part): display.show(record, part, characters_max) for part in PARTS}
 
 

@@ -7,6 +7,7 @@ import { Badge } from "../ui/layout";
 import { Load, Notice } from "../ui/states";
 import { Produce, type Written, writtenText } from "./produce";
 import type { Data, FullRecord, Place, Row, Views } from "./search";
+import { TaskDetails } from "./task";
 
 function Part({ title, data, download }: { title: string; data: Data; download: string }) {
   return (
@@ -39,7 +40,13 @@ export function RecordDetails({ key_view, value_view, ...place }: Place & Views)
     <Load from={found}>
       {(record) => (
         <div class="columns">
-          <Part title="Value" data={(record.viewed ?? record).value} download={apiUrl("record/value", place)} />
+          <div class="stack">
+            <small class="muted on-phone">
+              Partition {place.partition}, offset {place.offset}
+            </small>
+            {record.task && <TaskDetails {...record.task} />}
+            <Part title="Value" data={(record.viewed ?? record).value} download={apiUrl("record/value", place)} />
+          </div>
           <div class="stack">
             <Part title="Key" data={(record.viewed ?? record).key} download={apiUrl("record/key", place)} />
             {record.headers.length > 0 && (

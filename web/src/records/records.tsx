@@ -1,5 +1,5 @@
 import { Download, Pause, Play } from "lucide-preact";
-import { useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { apiUrl } from "../api";
 import { count, counted, moment } from "../format";
 import { setQuery, useRoute } from "../router";
@@ -29,7 +29,13 @@ export function Records({ topic, group }: { topic: string; group?: string }) {
 function SearchForm({ search, live, searched }: { search: Search; live: boolean; searched: () => void }) {
   const [start, setStart] = useState(search.start);
   const at = start === search.start ? search.at : undefined;
+  // A phone shows only the filter, unless another field is in use.
+  const [expanded, setExpanded] = useState(Boolean(start !== "newest" || search.partition || search.key_view || search.value_view));
   const form = useRef<HTMLFormElement>(null);
+  useLayoutEffect(() => {
+    const field = form.current?.elements.namedItem("filter") as HTMLInputElement;
+    field.value = search.filter ?? ""; // a click on a task's name changes it, too
+  }, [search.filter]);
   function typed() {
     const { time, offset, ...rest } = valuesOf(form.current as HTMLFormElement);
     return { ...rest, at: time ? new Date(time).getTime() : offset };
@@ -49,7 +55,7 @@ function SearchForm({ search, live, searched }: { search: Search; live: boolean;
     setQuery(typed());
   }
   return (
-    <form ref={form} class="toolbar search" onSubmit={submit}>
+    <form ref={form} class={expanded ? "toolbar search" : "toolbar search brief"} onSubmit={submit}>
       <Select
         key={live}
         label="Start"
@@ -65,6 +71,9 @@ function SearchForm({ search, live, searched }: { search: Search; live: boolean;
       <Select label="Values as" name="value_view" options={VIEWS} initial={search.value_view} onChoose={() => setQuery(typed())} />
       <Input label="Filter" name="filter" placeholder="a word  key=user-7  $.total>100" defaultValue={search.filter} />
       <button type="submit">Search</button>
+      <button type="button" class="on-phone" aria-expanded={expanded} onClick={() => setExpanded(!expanded)}>
+        Options
+      </button>
       <button type="button" aria-pressed={live} onClick={follow}>
         {live ? <Pause /> : <Play />}Live tail
       </button>

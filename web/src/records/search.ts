@@ -21,7 +21,9 @@ export type Data = {
   /** The stored bytes of what a schema has decoded. */
   base64?: string;
 };
-export type Row = { partition: number; offset: Long; timestamp: Long; key: Data; value: Data };
+/** Of Celery. `args` and `kwargs` are Python's representations. */
+export type Task = { name: string; id: string; args: string; kwargs: string; retries: Long; eta: string };
+export type Row = { partition: number; offset: Long; timestamp: Long; key: Data; value: Data; task?: Task | null };
 export type Place = { topic: string; partition: number; offset: Long };
 /** `origin`: of a dead letter. */
 export type FullRecord = Row & { headers: { name: string; value: Data }[]; headers_json: string | null; origin: Place | null };

@@ -9,8 +9,11 @@ import { Empty } from "./states";
 const PAGE_ROWS = 50;
 const collator = new Intl.Collator("en", { numeric: true });
 
-/** `value` is sorted and searched, and shown unless there is `show`. */
-export type Column<T> = { title: string; value?: (row: T) => Long | null | undefined; show?: (row: T) => Children; class?: string };
+/** `value` is sorted and searched, and shown unless there is `show`. A phone leaves out a `minor` column. */
+export type Column<T> = { title: string; value?: (row: T) => Long | null | undefined; show?: (row: T) => Children; class?: string; minor?: boolean };
+
+export const minor = <T,>(column: Column<T>): Column<T> => ({ ...column, minor: true });
+const classOf = <T,>(column: Column<T>) => (column.minor ? `${column.class ?? ""} minor` : column.class);
 
 export function numbers<T>(title: string, value: (row: T) => Long | null | undefined, format = count): Column<T> {
   return { title, value, show: (row) => format(value(row)), class: "right" };
@@ -26,9 +29,18 @@ type Props<T> = {
   search?: string;
   tools?: Children;
   below?: (row: T) => Children;
+  /** A click anywhere on a row calls it. The row needs a link or button that does the same, for the keyboard. */
+  open?: (row: T) => void;
 };
 
-export function Table<T>({ rows, columns, id, empty, search, tools, below }: Props<T>) {
+/** A click on a control belongs to that, and one that selects text opens nothing. */
+function isForRow({ target, currentTarget, detail }: MouseEvent): boolean {
+  const selection = getSelection();
+  const selects = selection?.isCollapsed === false && selection.containsNode(currentTarget as Node, true);
+  return detail < 2 && !selects && !(target as Element).closest("a, button, input, dialog");
+}
+
+export function Table<T>({ rows, columns, id, empty, search, tools, below, open }: Props<T>) {
   const { query } = useRoute();
   const [order, setOrder] = useState({ title: "", sign: 1 });
   const [wantedPage, setPage] = useState(0);
@@ -45,7 +57,7 @@ export function Table<T>({ rows, columns, id, empty, search, tools, below }: Pro
     const direction = order.sign > 0 ? "ascending" : "descending";
     const sort = () => setOrder({ title: column.title, sign: column === sorted ? -order.sign : 1 });
     return (
-      <th key={column.title} class={column.class} aria-sort={column === sorted ? direction : undefined}>
+      <th key={column.title} class={classOf(column)} aria-sort={column === sorted ? direction : undefined}>
         {column.value ? (
           <button type="button" onClick={sort}>
             {column.title}
@@ -61,9 +73,9 @@ export function Table<T>({ rows, columns, id, empty, search, tools, below }: Pro
     const details = below?.(row);
     return (
       <Fragment key={id(row)}>
-        <tr>
+        <tr class={open && "opens"} onClick={(event) => isForRow(event) && open?.(row)}>
           {columns.map((column) => (
-            <td key={column.title} class={column.class}>
+            <td key={column.title} class={classOf(column)}>
               {(column.show ?? column.value)?.(row) ?? "–"}
             </td>
           ))}

@@ -2,7 +2,7 @@ import { change, useApi } from "../api";
 import { count, millis } from "../format";
 import type { Long } from "../json";
 import { Records } from "../records/records";
-import { go } from "../router";
+import { go, link, withQuery } from "../router";
 import type { Rights } from "../session";
 import { Action, DialogButton } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
@@ -43,18 +43,27 @@ const TASKS: Column<Member>[] = [
 const PARTITIONS: Column<Partition>[] = [
   TOPIC,
   { title: "Partition", value: (row) => row.partition },
-  { title: "Read by", value: (row) => row.client },
-  numbers("Offset", (row) => row.offset),
-  numbers("End offset", (row) => row.end_offset),
   numbers("Lag", (row) => row.lag),
   numbers("Time behind", (row) => row.lag_ms, millis),
+  numbers("Offset", (row) => row.offset),
+  numbers("End offset", (row) => row.end_offset),
+  { title: "Read by", value: (row) => row.client },
 ];
+
+const fromOldestJob = ({ topic, partition, offset }: Partition) => withQuery(link("topics", topic), { start: "offset", at: offset ?? 0, partition });
 
 const JOBS: Column<Partition>[] = [
   TOPIC,
   { title: "Partition", value: (row) => row.partition },
   { title: "Status", value: (row) => row.status },
-  numbers("Due", (row) => row.jobs?.due),
+  {
+    ...numbers("Due", (row) => row.jobs?.due),
+    show: (row) => (
+      <a href={fromOldestJob(row)} title="Show the records from the oldest unfinished job on">
+        {count(row.jobs?.due)}
+      </a>
+    ),
+  },
   numbers("Oldest due", (row) => row.lag_ms, millis),
   numbers("Delayed", (row) => row.jobs?.delayed),
   numbers("Locked", (row) => row.jobs?.locked),

@@ -1,10 +1,10 @@
 import { useApi } from "../api";
 import { millis } from "../format";
 import type { Long } from "../json";
-import { link } from "../router";
+import { go, link } from "../router";
 import { Badge, Card, Page } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
-import { type Column, numbers, Table } from "../ui/table";
+import { type Column, minor, numbers, Table } from "../ui/table";
 
 type Summary = { group: string; type: string; state: string; coordinator: number; status?: string; lag?: Long; lag_ms?: Long };
 
@@ -15,10 +15,10 @@ export function GroupState({ state }: { state: string }) {
 
 const COLUMNS: Column<Summary>[] = [
   { title: "Group", value: (row) => row.group, show: (row) => <a href={link("groups", row.group)}>{row.group}</a> },
-  { title: "Kind", value: (row) => row.type },
-  { title: "State", value: (row) => row.state, show: (row) => <GroupState state={row.state} /> },
+  { title: "Kind", value: (row) => row.type, minor: true },
+  { title: "State", value: (row) => row.state, show: (row) => <GroupState state={row.state} />, minor: true },
   { title: "Progress", value: (row) => row.status, show: ({ status }) => status && <Badge tone={status === "ok" ? "good" : "warn"}>{status}</Badge> },
-  numbers("Coordinator", (row) => row.coordinator),
+  minor(numbers("Coordinator", (row) => row.coordinator)),
   numbers("Lag", (row) => row.lag),
   numbers("Time behind", (row) => row.lag_ms, millis),
 ];
@@ -40,6 +40,7 @@ export function GroupList({ topic }: { topic?: string }) {
               rows={groups}
               columns={COLUMNS}
               id={(row) => row.group}
+              open={(row) => go("groups", row.group)}
               search="Search groups"
               empty={<Empty title="No groups">A group appears some seconds after its first consumer.</Empty>}
             />

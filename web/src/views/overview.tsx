@@ -1,6 +1,7 @@
 import { useApi } from "../api";
 import { bytes, compact, count, micros, millis, rate, sum } from "../format";
 import { Chart } from "../ui/chart";
+import { Copyable } from "../ui/copy";
 import { Badge, Card, Meter, Page, Stats, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
@@ -23,7 +24,16 @@ export type Task = {
   message: string;
 };
 type Problem = { severity: string; reason: string; action: string };
-type Cluster = { cluster_id: string; members: Member[]; topics: number; partitions: number; health: { problems?: Problem[] }; tasks: Task[] };
+type Service = { service: string; protocol: string; addresses: string[] };
+type Cluster = {
+  services: Service[];
+  cluster_id: string;
+  members: Member[];
+  topics: number;
+  partitions: number;
+  health: { problems?: Problem[] };
+  tasks: Task[];
+};
 type History = { times: number[] } & Record<
   "bytes_in" | "bytes_out" | "produce_p50_us" | "produce_p99_us" | "lag" | "disk_used_bytes",
   (number | null)[]
@@ -79,13 +89,29 @@ export const TASKS: Column<Task>[] = [
   numbers("Time left", (task) => task.seconds_left && 1000 * task.seconds_left, millis),
 ];
 
+function address({ service, protocol, addresses }: Service) {
+  const isKafka = service.startsWith("Kafka");
+  return (
+    <div key={service + protocol}>
+      <dt>
+        <b>{service}</b> <span class="muted">{protocol}</span>
+      </dt>
+      <dd>
+        {(isKafka ? [addresses.join(",")] : addresses).map((text) => (
+          <Copyable key={text} text={text} what={isKafka ? `the bootstrap servers of ${service}` : text} />
+        ))}
+      </dd>
+    </div>
+  );
+}
+
 export function Overview() {
-  const cluster = useApi<Cluster>("overview");
+  const cluster = useApi<Cluster>("overview", { host: location.hostname });
   const history = useApi<History>("history", {}, 10_000);
   return (
     <Page title="Overview" about={cluster.data && `Cluster ${cluster.data.cluster_id}`}>
       <Load from={cluster}>
-        {({ members, health, topics, partitions, tasks }) => (
+        {({ members, health, topics, partitions, tasks, services }) => (
           <>
             {health.problems?.map((problem) => (
               <Notice key={problem.reason} tone={TONES[problem.severity] ?? "warn"} title={problem.reason}>
@@ -101,8 +127,13 @@ export function Overview() {
                 "Running tasks": tasks.filter((task) => task.state === "running").length,
               }}
             />
+            <Card title="Addresses for clients">
+              <dl class="addresses">{services.map(address)}</dl>
+            </Card>
             <Load from={history}>{(found) => <Charts {...found} />}</Load>
-            {members.some((node) => !node.details) && <small class="muted">The charts leave out nodes that do not respond, also for the past.</small>}
+            {members.some((node) => !node.details) && (
+              <small class="muted">The charts leave out nodes that do not respond, also for the past. So do the addresses.</small>
+            )}
             <Card title="Nodes">
               <Table rows={members} columns={NODES} id={(node) => node.node_id} />
             </Card>

@@ -5,7 +5,7 @@ import { go, link, setQuery, useRoute } from "../router";
 import { Action, Input, TextArea, type Values } from "../ui/forms";
 import { Badge, Card, Page, Stats } from "../ui/layout";
 import { Empty, Load } from "../ui/states";
-import { type Column, numbers, Table } from "../ui/table";
+import { type Column, minor, numbers, Table } from "../ui/table";
 
 export type Summary = {
   topic: string;
@@ -31,10 +31,10 @@ export const TOPIC: Column<{ topic: string }> = {
 const COLUMNS: Column<Summary>[] = [
   TOPIC,
   { title: "Health", show: (row) => <TopicHealth {...row} /> },
-  numbers("Partitions", (row) => row.partitions),
-  numbers("Replicas", (row) => row.replicas),
+  minor(numbers("Partitions", (row) => row.partitions)),
+  minor(numbers("Replicas", (row) => row.replicas)),
   numbers("Records", (row) => row.records),
-  numbers("Size", (row) => row.size_bytes, bytes),
+  minor(numbers("Size", (row) => row.size_bytes, bytes)),
 ];
 
 export function Topics() {
@@ -66,6 +66,7 @@ export function Topics() {
                 rows={rows}
                 columns={COLUMNS}
                 id={(row) => row.topic}
+                open={(row) => go("topics", row.topic)}
                 search="Search topics"
                 tools={toggle}
                 empty={<Empty title="No topics">Create one, or ask for the right to see those that exist.</Empty>}

@@ -8,6 +8,7 @@ from msgspec import to_builtins
 
 from broker.network.phases import Sampler
 from broker.network.stats import NetworkStats
+from broker.node.health.addresses import ClientAddress
 from broker.node.health.history import SAMPLES, History, Levels
 from chronik._kafka.records.reader import Record
 from gateway.console.app import create_app
@@ -69,3 +70,18 @@ def test_charts_add_the_nodes_and_wait_for_the_last_one():
 def test_a_node_keeps_one_hour_in_order_of_time():
     assert len(sampled(range(0, 7200, 10))) == SAMPLES
     assert [point["time_s"] for point in sampled([0, 10, 20, 30, 20, 30])] == [10, 20, 30]
+
+
+def test_the_addresses_of_a_service_are_joined_by_protocol():
+    addresses = [
+        ClientAddress("Kafka OUTSIDE", "SASL_SSL", "one.example", 9094, ("PLAIN", "SCRAM-SHA-512")),
+        ClientAddress("Kafka OUTSIDE", "SASL_SSL", "", 9094, ("PLAIN", "SCRAM-SHA-512")),
+        ClientAddress("Kafka OUTSIDE", "SASL_SSL", "", 9094, ("PLAIN", "SCRAM-SHA-512")),  # another worker
+        ClientAddress("REST proxy", "http", "", 8082),
+        ClientAddress("REST proxy", "http", "", 8082, url="https://rest.example/two"),
+    ]
+    assert [tuple(row.values()) for row in cluster.services(addresses, "::1")] == [
+        ("Kafka OUTSIDE", "SASL_SSL with PLAIN, SCRAM-SHA-512", ["one.example:9094", "[::1]:9094"]),
+        ("REST proxy", "HTTP", ["http://[::1]:8082"]),
+        ("REST proxy", "HTTPS", ["https://rest.example/two"]),
+    ]
