@@ -17,7 +17,7 @@ ARG CHRONIK_COMPILED=1
 RUN [ "$CHRONIK_COMPILED" = 0 ] || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) \
  || echo "the C compiler could not be installed"; \
     python -m venv /opt/chronik \
- && /opt/chronik/bin/pip install --no-cache-dir -c constraints.txt '.[profile]' \
+ && /opt/chronik/bin/pip install --no-cache-dir -c constraints.txt '.[profile,sql]' \
  && /opt/chronik/bin/python -m compileall -q /opt/chronik/lib
 ARG REVISION=""
 RUN if [ -n "$REVISION" ]; then echo "$REVISION" > "$(/opt/chronik/bin/python -I -c 'import chronik; print(chronik.__path__[0])')/REVISION"; fi

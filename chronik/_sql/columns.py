@@ -1,0 +1,176 @@
+"""The columns of a topic, and the conversion of a chunk of records to some of them.
+
+A value that does not fit is null, and the other columns of its row are filled. So a column is the same whichever others a query uses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from itertools import chain, repeat
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+
+from chronik._sql.arrays import Problems, convert, only_objects, own_type, unknown_fields
+from chronik._sql.decoding import Group, Part, decode, split_by_schema
+from chronik._sql.inference import Form
+from chronik._sql.records import Records, read_headers
+from chronik._sql.types import TIME_MS_MAX, TIMESTAMP_MS, for_sql, sql_names
+from chronik._sql.writers import Writers
+
+HEADERS = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
+RAW = pa.struct({"key": pa.binary(), "value": pa.binary()})
+POSITION = {"_partition": pa.int32(), "_offset": pa.int64(), "_timestamp": TIMESTAMP_MS}
+"""These come first, because DuckDB asks for the first column if it needs none."""
+_TRAILING = {"_headers": HEADERS, "_tombstone": pa.bool_(), "_error": pa.string(), "_raw": RAW}
+_RESERVED = (*POSITION, "_key", "_value", *_TRAILING)
+NO_TIMESTAMP = -1
+
+Arrays = dict[str, pa.Array]
+
+
+class Converted(NamedTuple):
+    """`errors`: by row, what does not fit in the columns that were asked for."""
+
+    batch: pa.RecordBatch
+    errors: dict[int, str]
+
+
+class Columns:
+    """`schema` has the fields of the values if they are records or objects, and otherwise `_value`."""
+
+    def __init__(self, writers: Writers, key: Form, value: Form) -> None:
+        self._writers = writers
+        self._key = key
+        self._value = value
+        self._fields: dict[str, pa.Field] = {}
+        if pa.types.is_struct(value.type):
+            self._fields = dict(zip(sql_names(value.type.names, _RESERVED), value.type, strict=True))
+        content = {name: for_sql(field.type) for name, field in self._fields.items()} or {"_value": for_sql(value.type)}
+        self.schema = pa.schema({**POSITION, "_key": for_sql(key.type), **content, **_TRAILING})
+
+    def convert(self, records: Records, names: Sequence[str]) -> Converted:
+        """`_error` and `_raw` need all other columns. Raises BatchError for damaged headers."""
+        is_complete = "_error" in names or "_raw" in names
+        wanted = set(self.schema.names if is_complete else names)
+        arrays: Arrays = {}
+        problems: dict[str, Problems] = {"timestamp": {}, "key": {}, "value": {}}
+        if "_timestamp" in wanted:
+            arrays["_timestamp"] = _timestamps(records.timestamps, problems["timestamp"])
+        if "_key" in wanted:
+            arrays["_key"] = self._whole(records, "key", self._key, problems["key"])
+        if "_value" in wanted:
+            arrays["_value"] = self._whole(records, "value", self._value, problems["value"])
+        fields = {name: field for name, field in self._fields.items() if name in wanted}
+        if fields:
+            arrays |= self._of_fields(records, fields, is_complete, problems["value"])
+        errors = _errors(problems)
+        found = [arrays[name] if name in arrays else _plain(name, records, errors) for name in names]
+        return Converted(pa.RecordBatch.from_arrays(found, schema=pa.schema(map(self.schema.field, names))), errors)
+
+    def _groups(self, records: Records, part: Part, wanted: Collection[str] | None, problems: Problems) -> list[Group]:
+        return [group for framed in split_by_schema(records, part) for group in decode(self._writers, framed, wanted, problems)]
+
+    def _whole(self, records: Records, part: Part, form: Form, problems: Problems) -> pa.Array:
+        if not form.is_decoded:
+            return _as_it_is(records.keys if part == "key" else records.values, form.type, problems)
+        groups = self._groups(records, part, None, problems)
+        parts = [_converted(group.values, group, group.writer.type, form.type, "", problems) for group in groups]
+        return _in_order(parts, _order(groups, len(records)), form.type)
+
+    def _of_fields(self, records: Records, fields: Mapping[str, pa.Field], is_complete: bool, problems: Problems) -> Arrays:
+        sources = {field.name for field in fields.values()}
+        groups = self._groups(records, "value", None if is_complete else sources, problems)
+        parts: dict[str, list[pa.Array]] = {name: [] for name in fields}
+        for group in groups:
+            rows, others = only_objects(group.values, group.writer.type, self._value.type)
+            _add(problems, group, "", others)
+            if is_complete:
+                _add(problems, group, "", unknown_fields(rows, sources))
+            for name, field in fields.items():
+                values = list(map(dict.get, rows, repeat(field.name)))
+                own = own_type(group.writer.type, field.name)
+                parts[name].append(_converted(values, group, own, field.type, f".{field.name}", problems))
+        order = _order(groups, len(records))
+        return {name: _in_order(parts[name], order, field.type) for name, field in fields.items()}
+
+
+def _converted(values: list[Any], group: Group, own: pa.DataType, column: pa.DataType, path: str, problems: Problems) -> pa.Array:
+    array, found = convert(values, own, column)
+    _add(problems, group, path, found)
+    return array
+
+
+def _add(problems: Problems, group: Group, path: str, found: Problems) -> None:
+    """A record keeps its first problem."""
+    for index, text in found.items():
+        problems.setdefault(group.indexes[index], path + text)
+
+
+def _order(groups: Sequence[Group], count: int) -> pa.Array | None:
+    """For each record, its index in the joined groups, or null. None if one group has all records."""
+    if len(groups) == 1 and len(groups[0].indexes) == count:
+        return None
+    places = {index: place for place, index in enumerate(chain.from_iterable(group.indexes for group in groups))}
+    return pa.array(list(map(places.get, range(count))), pa.int32())
+
+
+def _in_order(parts: list[pa.Array], order: pa.Array | None, column: pa.DataType) -> pa.Array:
+    if order is None:
+        return parts[0]
+    return pa.concat_arrays(parts).take(order) if parts else pa.nulls(len(order), for_sql(column))
+
+
+def _as_it_is(datas: list[bytes | None], column: pa.DataType, problems: Problems) -> pa.Array:
+    try:
+        return pa.array(datas, pa.binary()).cast(column)
+    except pa.ArrowInvalid:
+        pass
+    texts: list[str | None] = []
+    for index, data in enumerate(datas):
+        try:
+            texts.append(None if data is None else data.decode())
+        except UnicodeDecodeError:
+            texts.append(None)
+            problems[index] = ": it is not UTF-8 text"
+    return pa.array(texts, column)
+
+
+def _timestamps(times_ms: list[int], problems: Problems) -> pa.Array:
+    if min(times_ms) >= 0 and max(times_ms) <= TIME_MS_MAX:
+        return pa.array(times_ms, pa.int64()).cast(TIMESTAMP_MS)
+    problems |= {index: f": {one} is not a time in ms" for index, one in enumerate(times_ms) if not NO_TIMESTAMP <= one <= TIME_MS_MAX}
+    return pa.array([one if 0 <= one <= TIME_MS_MAX else None for one in times_ms], pa.int64()).cast(TIMESTAMP_MS)
+
+
+def _errors(problems: Mapping[str, Problems]) -> dict[int, str]:
+    errors: dict[int, str] = {}
+    for part, found in problems.items():
+        for index, text in found.items():
+            errors[index] = f"{errors[index]}; {part}{text}" if index in errors else part + text
+    return errors
+
+
+def _plain(name: str, records: Records, errors: Mapping[int, str]) -> pa.Array:
+    """A column in which every value fits."""
+    if name == "_partition":
+        return pa.array(records.partitions, pa.int32())
+    if name == "_offset":
+        return pa.array(records.offsets, pa.int64())
+    if name == "_tombstone":
+        return pa.array([value is None for value in records.values], pa.bool_())
+    if name == "_headers":
+        return _headers(records.headers)
+    if not errors:
+        return pa.nulls(len(records), _TRAILING[name])
+    rows = range(len(records))
+    if name == "_error":
+        return pa.array(list(map(errors.get, rows)), pa.string())
+    return pa.array([(records.keys[row], records.values[row]) if row in errors else None for row in rows], RAW)
+
+
+def _headers(encoded: list[bytes | None]) -> pa.Array:
+    """Many records have the same headers, which are decoded once."""
+    distinct = {one: index for index, one in enumerate(dict.fromkeys(encoded))}
+    decoded = pa.array([list(read_headers(one)) for one in distinct], HEADERS)
+    return decoded.take(pa.array(list(map(distinct.get, encoded)), pa.int32()))

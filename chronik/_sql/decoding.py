@@ -1,0 +1,131 @@
+"""Decodes the keys or the values of a chunk of records, in groups that have one writer each."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Literal, NamedTuple
+
+from chronik._sql.arrays import Problems
+from chronik._sql.json_values import DECODE_ERRORS
+from chronik._sql.protobuf import ProtobufSchema, position_of
+from chronik._sql.records import Records, read_headers
+from chronik._sql.writers import GUID_BYTES, ID_BYTES, PLAIN_JSON, Writer, Writers
+
+Part = Literal["key", "value"]
+NO_ID = b""
+_ID_BYTES = {b"\0": ID_BYTES, b"\1": GUID_BYTES}
+
+
+class Framed(NamedTuple):
+    """The records at `indexes` name the same schema, or with NO_ID none. `bodies`: their data after the id."""
+
+    schema_id: bytes
+    indexes: Sequence[int]
+    bodies: Sequence[bytes]
+
+
+class Group(NamedTuple):
+    writer: Writer
+    indexes: Sequence[int]
+    values: list[Any]
+
+
+def split_by_schema(records: Records, part: Part) -> list[Framed]:
+    """Leaves out nulls."""
+    datas: list[Any] = records.keys if part == "key" else records.values
+    in_headers = _ids_in_headers(records, f"__{part}_schema_id")
+    if not in_headers and None not in datas:
+        lowest = min(datas)
+        if lowest[:1] > b"\0":
+            return [Framed(NO_ID, range(len(datas)), datas)]
+        if len(lowest) >= ID_BYTES and max(datas)[:ID_BYTES] == lowest[:ID_BYTES]:
+            return [Framed(lowest[:ID_BYTES], range(len(datas)), [data[ID_BYTES:] for data in datas])]
+    indexes: dict[bytes, list[int]] = defaultdict(list)
+    bodies: dict[bytes, list[bytes]] = defaultdict(list)
+    for index, data in enumerate(datas):
+        if data is None:
+            continue
+        if index in in_headers:
+            schema_id, position = in_headers[index]
+            body = position + data
+        else:
+            schema_id = data[:ID_BYTES] if len(data) >= ID_BYTES and not data[0] else NO_ID
+            body = data[len(schema_id) :]
+        indexes[schema_id].append(index)
+        bodies[schema_id].append(body)
+    return [Framed(schema_id, indexes[schema_id], bodies[schema_id]) for schema_id in indexes]
+
+
+def _ids_in_headers(records: Records, name: str) -> dict[int, tuple[bytes, bytes]]:
+    """By index: the id, and what follows it. That is the position of a Protobuf message."""
+    if not any(records.headers):
+        return {}
+    found = {}
+    encoded = name.encode()
+    for index, headers in enumerate(records.headers):
+        if headers is not None and encoded in headers:
+            header = dict(read_headers(headers)).get(name) or b""
+            size = _ID_BYTES.get(header[:1], 0)
+            if 0 < size <= len(header):
+                found[index] = header[:size], header[size:]
+    return found
+
+
+def decode(writers: Writers, framed: Framed, wanted: Collection[str] | None, problems: Problems) -> Iterator[Group]:
+    """Data without an id is taken as a JSON object. What cannot be decoded is in no group, and is added to `problems`."""
+    try:
+        parsed = writers.by_id(framed.schema_id) if framed.schema_id else PLAIN_JSON
+    except ValueError as error:
+        problems |= dict.fromkeys(framed.indexes, f": {error}")
+        return
+    if not isinstance(parsed, ProtobufSchema):
+        yield _decode_all(parsed, framed.indexes, framed.bodies, wanted, problems)
+        return
+    for position, (indexes, bodies) in _by_message(framed, problems).items():
+        try:
+            message = writers.message(parsed, position)
+        except ValueError as error:
+            problems |= dict.fromkeys(indexes, f": {error}")
+            continue
+        yield _decode_all(message, indexes, bodies, wanted, problems)
+
+
+def _by_message(framed: Framed, problems: Problems) -> dict[bytes, tuple[list[int], list[bytes]]]:
+    found: dict[bytes, tuple[list[int], list[bytes]]] = defaultdict(lambda: ([], []))
+    for index, body in zip(framed.indexes, framed.bodies, strict=True):
+        try:
+            position = b"\0" if body[:1] == b"\0" else position_of(body)
+        except ValueError as error:
+            problems[index] = f": {error}"
+            continue
+        indexes, bodies = found[position]
+        indexes.append(index)
+        bodies.append(body[len(position) :])
+    return found
+
+
+def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes], wanted: Collection[str] | None, problems: Problems) -> Group:
+    decoder = writer.decoder(wanted)
+    try:
+        return _only_objects(Group(writer, indexes, list(map(decoder, bodies))), problems)
+    except DECODE_ERRORS:
+        pass
+    decoded = []
+    values = []
+    for index, body in zip(indexes, bodies, strict=True):
+        try:
+            values.append(decoder(body))
+            decoded.append(index)
+        except DECODE_ERRORS as error:
+            problems[index] = ": it is not a JSON object" if writer is PLAIN_JSON else f": {error}"
+    return _only_objects(Group(writer, decoded, values), problems)
+
+
+def _only_objects(group: Group, problems: Problems) -> Group:
+    """Without a schema, 17 or "a" is text that happens to be JSON."""
+    if group.writer is not PLAIN_JSON or set(map(type, group.values)) <= {dict}:
+        return group
+    pairs = list(zip(group.indexes, group.values, strict=True))
+    problems |= {index: ": it is not a JSON object" for index, value in pairs if type(value) is not dict}
+    return Group(group.writer, [index for index, value in pairs if type(value) is dict], [value for _, value in pairs if type(value) is dict])

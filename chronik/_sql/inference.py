@@ -1,0 +1,147 @@
+"""Decides how the keys and the values of a topic become columns, from a sample and from all versions of the topic's subject."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import reduce
+
+import pyarrow as pa
+
+from chronik._sql.arrays import Problems
+from chronik._sql.decoding import Framed, Part, decode, split_by_schema
+from chronik._sql.errors import SqlError
+from chronik._sql.json_schema import JsonSchema
+from chronik._sql.protobuf import ProtobufMessage, ProtobufSchema
+from chronik._sql.records import Records
+from chronik._sql.shapes import Shape
+from chronik._sql.types import NULL, settled, unify
+from chronik._sql.writers import Writer, Writers
+
+UNKNOWN_IDS_MAX = 20
+"""Binary data can begin like any id. After so many, the registry is asked for no further ones."""
+_CONTROL = re.compile(rb"[\x00-\x08]")
+"""Numbers in binary form are often valid UTF-8."""
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    """`is_decoded`: by schemas, or as JSON. Otherwise `type` is string or binary, and the column has the data as it is."""
+
+    type: pa.DataType
+    is_decoded: bool
+    note: str = ""
+    """Why data that seems to have a schema is not decoded."""
+
+
+class Inference:
+    """Of one part of the records. Values are decoded if at least half of them can be. Keys only if all have a schema, since they are compared."""
+
+    def __init__(self, writers: Writers, topic: str, part: Part) -> None:
+        self._writers = writers
+        self._topic = topic
+        self._part = part
+        self._shape = Shape()
+        self._seen: dict[Writer, None] = {}
+        self._count = 0
+        self._framed = 0
+        self._decoded = 0
+        self._decoded_framed = 0
+        self._is_text = True
+        self._known_ids: set[bytes] = set()
+        self._unknown_ids: set[bytes] = set()
+        self._failure = ""
+
+    def add(self, records: Records) -> None:
+        for framed in split_by_schema(records, self._part):
+            self._count += len(framed.indexes)
+            self._is_text = self._is_text and not framed.schema_id and _is_text(b"\n".join(framed.bodies))
+            if framed.schema_id and self._is_known(framed):
+                self._decoded_framed += self._decode(framed)
+            elif not framed.schema_id and self._part == "value":
+                self._decode(framed)
+
+    def _is_known(self, framed: Framed) -> bool:
+        schema_id = framed.schema_id
+        if not any(schema_id):
+            return False
+        self._framed += len(framed.indexes)
+        if schema_id in self._known_ids or schema_id in self._unknown_ids or len(self._unknown_ids) >= UNKNOWN_IDS_MAX:
+            return schema_id in self._known_ids
+        try:
+            self._writers.by_id(schema_id)
+        except (ValueError, SqlError) as error:
+            if isinstance(error, SqlError) and (self._part == "value" or error.kind == "stopped"):
+                raise
+            self._unknown_ids.add(schema_id)
+            self._failure = self._failure or str(error)
+            return False
+        self._known_ids.add(schema_id)
+        return True
+
+    def _decode(self, framed: Framed) -> int:
+        problems: Problems = {}
+        for group in decode(self._writers, framed, None, problems):
+            if group.values:
+                self._seen[group.writer] = None
+            if isinstance(group.writer, JsonSchema):
+                self._shape.add(group.values)
+        if framed.schema_id and problems:
+            self._failure = self._failure or next(iter(problems.values())).removeprefix(": ")
+        count = len(framed.indexes) - len(problems)
+        self._decoded += count
+        return count
+
+    def form(self) -> Form:
+        is_enough = self._decoded == self._count if self._part == "key" else 2 * self._decoded >= self._count
+        declared = self._declared() if self._decoded_framed or not self._count else []
+        is_declared = bool(declared) and self._part == "value"
+        writers = [*declared, *self._seen]
+        if writers and (is_enough or is_declared):
+            return Form(settled(self._type_of(writers)), is_decoded=True)
+        seems_framed = self._failure and 2 * self._framed >= self._count
+        note = f"the {self._part}s of {self._topic} are shown as bytes, although they seem to have a schema. Of the first: {self._failure}"
+        return Form(pa.string() if self._is_text else pa.binary(), is_decoded=False, note=note if seems_framed else "")
+
+    def _declared(self) -> list[Writer]:
+        """The versions of the subject. Without them, the records of a version that the sample lacks report what is missing."""
+        try:
+            versions = self._writers.of_subject(f"{self._topic}-{self._part}")
+        except SqlError as error:
+            is_optional = error.kind in ("denied", "no_registry") or (error.kind == "unreachable" and not self._count)
+            if not is_optional:
+                raise
+            return []
+        names = {one.name for one in self._seen if isinstance(one, ProtobufMessage)}
+        found: list[Writer] = []
+        for version in versions:
+            try:
+                found += version.messages(names) if isinstance(version, ProtobufSchema) else [version]
+            except ValueError:
+                continue  # a record of this version reports why
+        return found
+
+    def _type_of(self, writers: list[Writer]) -> pa.DataType:
+        declared = Shape()
+        for writer in writers:
+            if isinstance(writer, JsonSchema):
+                writer.declare(declared)
+                writer.declare(self._shape)
+        types = [writer.type for writer in writers if not isinstance(writer, JsonSchema)]
+        return reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL)
+
+
+def _in_order_of(declared: pa.DataType, inferred: pa.DataType) -> pa.DataType:
+    """`inferred`, with its fields in the order of the schemas."""
+    if not (pa.types.is_struct(declared) and pa.types.is_struct(inferred)):
+        return inferred
+    names = dict.fromkeys([*declared.names, *inferred.names])
+    return pa.struct([inferred.field(name) for name in names])
+
+
+def _is_text(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return not _CONTROL.search(data)

@@ -1,0 +1,55 @@
+"""JSON as Python values that have all their digits: a number with a fraction or an exponent is a `Literal` of its text."""
+
+from __future__ import annotations
+
+import math
+from base64 import b64encode
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, TypedDict
+
+import msgspec
+
+Literal = msgspec.Raw
+encode = msgspec.json.Encoder().encode
+DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
+_NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+_EXPONENT_DIGITS_MAX = 6
+
+
+@lru_cache(64)
+def decoder(fields: frozenset[str] | None = None) -> msgspec.json.Decoder[Any]:
+    """With `fields`, it accepts only objects, and skips their other fields."""
+    if fields is None:
+        return msgspec.json.Decoder(float_hook=Literal)
+    wanted = TypedDict("wanted", dict.fromkeys(fields, Any), total=False)  # type: ignore[misc]
+    return msgspec.json.Decoder(wanted, float_hook=Literal)
+
+
+def number_of(value: int | Literal) -> Decimal:
+    """The exact value. NaN for an exponent that no column can hold."""
+    if isinstance(value, int):
+        return Decimal(value)
+    text = bytes(value).decode()
+    exponent = text.lower().partition("e")[2]
+    return Decimal(text if len(exponent) <= _EXPONENT_DIGITS_MAX else "NaN")
+
+
+def is_double(number: Decimal) -> bool:
+    """Whether the nearest double is printed as this number again."""
+    return Decimal(repr(float(number))) == number
+
+
+def from_typed(value: Any) -> Any:
+    """A decoded value of Avro or Protobuf as a JSON value. Bytes become base64; times remain the numbers that they are in the data."""
+    if isinstance(value, dict):
+        return {name if isinstance(name, str) else encode(name).decode(): from_typed(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [from_typed(item) for item in value]
+    if isinstance(value, float):
+        return Literal(repr(value)) if math.isfinite(value) else _NOT_FINITE[repr(value)]
+    if isinstance(value, Decimal):
+        return Literal(format(value, "f"))
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    return value

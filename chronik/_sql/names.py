@@ -1,0 +1,121 @@
+"""Finds the names in a statement that can be topics, also those that SQL would need quotes for: `from shop.orders-eu`.
+
+DuckDB gives the tables only of a SELECT that it can parse, so this follows its tokens. A name that is found in vain costs a sample, and nothing else.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import duckdb
+
+_BEFORE_TABLE = frozenset({b"from", b"join"})
+_STATEMENTS = frozenset({b"describe", b"desc", b"summarize", b"pivot", b"unpivot", b"table", b"copy", b"show"})
+"""These are followed by a table if they begin a query."""
+_QUERIES = frozenset({b"select", b"from", b"with", b"values", b"lateral", *_STATEMENTS})
+_AFTER_FROM = frozenset(b"select where group having order limit offset window qualify union except intersect returning set into".split())
+_FUNCTIONS_WITH_FROM = frozenset({b"extract", b"substring", b"trim", b"overlay"})
+_TABLE_MACROS = frozenset({b"latest"})
+_WORD = re.compile(rb"\w+|.", re.DOTALL)
+_QUOTED = re.compile(rb""""([\w.-]+)"(?![".])|'([\w.-]+)'(?!')""")
+_BARE = re.compile(rb"(?:[\w.]|-(?!-))++(?![\x80-\xff\"$]|\s*\()")
+
+
+class Name(NamedTuple):
+    """`start`, `end`: in the bytes of the statement, with quotes. `is_argument`: of a table macro, which needs the name as a string."""
+
+    text: str
+    start: int
+    end: int
+    is_argument: bool
+
+
+@dataclass(slots=True)
+class _Level:
+    """The text between two parentheses. `opener`: the word before them."""
+
+    opener: bytes = b""
+    in_from: bool = False
+
+
+def table_names(statement: bytes) -> list[Name]:
+    found = []
+    levels = [_Level()]
+    previous = b"("
+    expects_table = False
+    name_end = 0
+    for start, word in _tokens(statement):
+        if start < name_end:
+            continue
+        level = levels[-1]
+        name = _name_at(statement, start, level.opener in _TABLE_MACROS) if expects_table and word not in _QUERIES else None
+        if name is not None:
+            found.append(name)
+            name_end = name.end
+            expects_table = False
+        elif word in (b"(", b"[", b"{"):
+            is_join = expects_table and word == b"("
+            levels.append(_Level(previous, in_from=is_join))
+            expects_table = is_join or (level.in_from and previous in _TABLE_MACROS)
+        elif word in (b")", b"]", b"}"):
+            levels = levels[:-1] or [_Level()]
+            expects_table = False
+        else:
+            expects_table = _follow(level, previous, word, expects_table)
+        previous = word
+    return found
+
+
+def _follow(level: _Level, previous: bytes, word: bytes, expected_table: bool) -> bool:
+    """Update `level` after a word. Returns whether a table comes next."""
+    is_operator = word == b"from" and (level.opener in _FUNCTIONS_WITH_FROM or previous == b"distinct_from")
+    if word in _BEFORE_TABLE and not is_operator:
+        level.in_from = True
+        return True
+    if word in _AFTER_FROM:
+        level.in_from = False
+    begins_query = expected_table or previous in (b"(", b")", b";", b"explain", b"analyze", b"as")
+    return (word == b"," and level.in_from) or (word in _STATEMENTS and begins_query)
+
+
+def _tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the position and the first word or character of each token, in lower case."""
+    previous = b""
+    for start, kind in duckdb.tokenize(statement.decode()):
+        found = _WORD.match(statement, start)
+        if found is None or kind == duckdb.token_type.comment:
+            continue
+        word = found[0].lower()
+        yield start, b"distinct_from" if word == b"distinct" and previous in (b"is", b"not") else word
+        previous = word
+
+
+def _name_at(statement: bytes, start: int, is_argument: bool) -> Name | None:
+    quoted = _QUOTED.match(statement, start)
+    if quoted is not None:
+        return Name((quoted[1] or quoted[2]).decode(), start, quoted.end(), is_argument)
+    bare = _BARE.match(statement, start)
+    return None if bare is None else Name(bare[0].decode(), start, bare.end(), is_argument)
+
+
+def split_statements(text: str) -> list[str]:
+    """Without empty ones. DuckDB's own function needs statements that it can parse."""
+    data = text.encode()
+    found = []
+    begin = None
+    for start, word in _tokens(data):
+        if word != b";":
+            begin = start if begin is None else begin
+        elif begin is not None:
+            found.append(data[begin:start].decode())
+            begin = None
+    return found if begin is None else [*found, data[begin:].decode()]
+
+
+def is_complete(text: str) -> bool:
+    """Whether the last token is a semicolon."""
+    words = [word for _, word in _tokens(text.encode())]
+    return words[-1:] == [b";"]

@@ -1,0 +1,265 @@
+"""Compiles the messages of a Protobuf schema into Arrow types, and functions that give their values.
+
+An enum is the name of its value. A Timestamp is its nanoseconds, and a wrapper is what it wraps. Struct, Value, ListValue, Confluent's Decimal and
+a message inside itself are JSON.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Callable, Collection, Iterator, Mapping
+from decimal import Decimal
+from importlib import import_module
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessageClass
+
+from chronik._kafka.records.record_scan import unsigned
+from chronik._sql.json_values import from_typed
+from chronik._sql.types import DEPTH_MAX, JSON
+
+FIELDS_MAX = 50_000
+SCALE_MAX = 1000
+UNKNOWN = "@unknown"
+"""The field of a row that stands for data which the schema does not describe. No column has this name, so the row is reported."""
+_OWN_FILE = "registered-schema.proto"
+_GOOGLE = re.compile(r"google/(?:protobuf|type)/[a-z_]{1,40}\.proto")
+_CONFLUENT_TYPES: dict[str, tuple[str, dict[str, Any]]] = {
+    "decimal": ("Decimal", {"value": "TYPE_BYTES", "precision": "TYPE_UINT32", "scale": "TYPE_INT32"}),
+    "variant": ("Variant", {"metadata": "TYPE_BYTES", "value": "TYPE_BYTES"}),
+}
+_SCALARS = {
+    FieldDescriptor.CPPTYPE_INT32: pa.int32(),
+    FieldDescriptor.CPPTYPE_INT64: pa.int64(),
+    FieldDescriptor.CPPTYPE_UINT32: pa.uint32(),
+    FieldDescriptor.CPPTYPE_UINT64: pa.uint64(),
+    FieldDescriptor.CPPTYPE_FLOAT: pa.float32(),
+    FieldDescriptor.CPPTYPE_DOUBLE: pa.float64(),
+    FieldDescriptor.CPPTYPE_BOOL: pa.bool_(),
+    FieldDescriptor.CPPTYPE_STRING: pa.string(),
+}
+Get = Callable[[Any], Any]
+
+
+class Compiled(NamedTuple):
+    """`get` converts what the library returns; None: it needs no conversion."""
+
+    type: pa.DataType
+    get: Get | None
+
+
+class ProtobufSchema:
+    """`text` and `references`, by file name, are descriptors in base64. Raises ValueError."""
+
+    def __init__(self, text: str, references: Mapping[str, str]) -> None:
+        self._references = references
+        self._pool: Any = DescriptorPool()
+        self._added: set[str] = set()
+        try:
+            file = _file_of(text, _OWN_FILE)
+            self._add(file)
+        except (DecodeError, ValueError, TypeError, RecursionError) as error:
+            raise ValueError(f"the registry gives no usable descriptor for format=serialized ({error})") from None
+        self._names = dict(_positions(file.message_type, (), file.package))
+
+    def message(self, position: bytes) -> ProtobufMessage:
+        """`position`: as `position_of` returns it. Raises ValueError."""
+        count, at = unsigned(position, 0)
+        indexes = []
+        for _ in range(count >> 1):
+            index, at = unsigned(position, at)
+            indexes.append(index >> 1)
+        name = self._names.get(tuple(indexes) or (0,))
+        if name is None:
+            raise ValueError(f"its schema has no message at position {indexes}")
+        return ProtobufMessage(self._pool.FindMessageTypeByName(name))
+
+    def messages(self, names: Collection[str]) -> list[ProtobufMessage]:
+        """Those with these full names; if there are none, the first."""
+        found = [name for name in self._names.values() if name in names] or list(self._names.values())[:1]
+        return [ProtobufMessage(self._pool.FindMessageTypeByName(name)) for name in found]
+
+    def _add(self, file: FileDescriptorProto) -> None:
+        for name in file.dependency:
+            if name not in self._added:
+                self._added.add(name)
+                self._add(_file_of(self._references[name], name) if name in self._references else _built_in(name))
+        self._pool.Add(file)
+
+
+class ProtobufMessage:
+    """One type of message. `type`: that of its rows."""
+
+    def __init__(self, descriptor: Any) -> None:
+        self._class = GetMessageClass(descriptor)
+        self.name: str = descriptor.full_name
+        self._fields = _Compiler().fields(descriptor, ())
+        self.type = pa.struct({name: one.type for name, one in self._fields.items()})
+
+    def decoder(self, wanted: Collection[str] | None) -> Callable[[bytes], dict[str, Any]]:
+        """A function that returns the `wanted` fields of a message, and raises ValueError. With None all fields, and UNKNOWN."""
+        get = _getter({name: one for name, one in self._fields.items() if wanted is None or name in wanted})
+        parse = self._class.FromString
+
+        def decode(data: bytes) -> dict[str, Any]:
+            try:
+                message = parse(data)
+            except DecodeError:
+                raise ValueError("it is not Protobuf of its schema") from None
+            row: dict[str, Any] = get(message)
+            if wanted is None:
+                size_bytes = message.ByteSize()
+                message.DiscardUnknownFields()
+                if message.ByteSize() != size_bytes:
+                    row[UNKNOWN] = True
+            return row
+
+        return decode
+
+
+def position_of(data: bytes) -> bytes:
+    """The bytes at the beginning of `data` that select a message: a count and so many indexes. Raises ValueError."""
+    try:
+        count, at = unsigned(data, 0)
+        for _ in range(count >> 1):
+            _, at = unsigned(data, at)
+    except IndexError:
+        raise ValueError("the position of its message is missing after the schema id") from None
+    return data[:at]
+
+
+class _Compiler:
+    def __init__(self) -> None:
+        self._count = 0
+        self._getters: dict[str, Get] = {}
+
+    def fields(self, descriptor: Any, around: tuple[str, ...]) -> dict[str, Compiled]:
+        """Their `get` takes the message. `around`: the names of the messages that contain it."""
+        around = (*around, descriptor.full_name)
+        extensions = descriptor.file.pool.FindAllExtensions(descriptor)
+        fields = {f"[{one.full_name}]" if one.is_extension else one.name: self._field(one, around) for one in (*descriptor.fields, *extensions)}
+        self._getters[descriptor.full_name] = _getter(fields)
+        return fields
+
+    def _field(self, field: Any, around: tuple[str, ...]) -> Compiled:
+        self._count += 1
+        if self._count > FIELDS_MAX:
+            raise ValueError(f"its schema has more than {FIELDS_MAX} fields")
+        name = field.name
+        take: Get = (lambda message: message.Extensions[field]) if field.is_extension else attrgetter(name)
+        if field.message_type and field.message_type.GetOptions().map_entry:
+            key, item = (self._item(one, around) for one in field.message_type.fields)
+            get_item = item.get or _same
+            return Compiled(pa.map_(key.type, item.type), lambda message: {key: get_item(one) for key, one in take(message).items()})
+        item = self._item(field, around)
+        get = item.get
+        if _is_repeated(field):
+            return Compiled(pa.list_(item.type), lambda message: list(take(message) if get is None else map(get, take(message))))
+        value: Get = take if get is None else lambda message: get(take(message))
+        if field.has_presence and field.is_extension:
+            return Compiled(item.type, lambda message: value(message) if message.HasExtension(field) else None)
+        if field.has_presence:
+            return Compiled(item.type, lambda message: value(message) if message.HasField(name) else None)
+        return Compiled(item.type, value)
+
+    def _item(self, field: Any, around: tuple[str, ...]) -> Compiled:
+        if field.message_type:
+            return self._message(field.message_type, around)
+        if field.enum_type:
+            names = {one.number: one.name for one in reversed(list(field.enum_type.values))}  # the first of aliases
+            return Compiled(pa.string(), lambda number: names.get(number) or str(number))
+        return Compiled(pa.binary() if field.type == field.TYPE_BYTES else _SCALARS[field.cpp_type], None)
+
+    def _message(self, descriptor: Any, around: tuple[str, ...]) -> Compiled:
+        name = descriptor.full_name
+        if descriptor.file.name == "google/protobuf/wrappers.proto":
+            return Compiled(self._item(descriptor.fields[0], around).type, attrgetter("value"))
+        if name in _SPECIAL:
+            return _SPECIAL[name]
+        if name in around:
+            return Compiled(JSON, lambda message: from_typed(self._getters[name](message)))
+        fields = self.fields(descriptor, around)
+        get = _getter(fields)
+        if len(around) > DEPTH_MAX:
+            return Compiled(JSON, lambda message: from_typed(get(message)))
+        return Compiled(pa.struct({name: one.type for name, one in fields.items()}), get)
+
+
+def _getter(fields: Mapping[str, Compiled]) -> Get:
+    getters = [(name, one.get or _same) for name, one in fields.items()]
+    return lambda message: {name: get(message) for name, get in getters}
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _is_repeated(field: Any) -> bool:
+    """Protobuf 7 has removed `label`, and version 5 lacks `is_repeated`."""
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
+
+
+def _dynamic(message: Any) -> Any:
+    """The Python value of a Struct, ListValue or Value."""
+    kind = message.DESCRIPTOR.name
+    if kind == "Struct":
+        return {name: _dynamic(one) for name, one in message.fields.items()}
+    if kind == "ListValue":
+        return [_dynamic(one) for one in message.values]
+    chosen = message.WhichOneof("kind")
+    if chosen in (None, "null_value"):
+        return None
+    return _dynamic(getattr(message, chosen)) if chosen in ("struct_value", "list_value") else getattr(message, chosen)
+
+
+def _decimal(message: Any) -> Any:
+    """Each value has its own scale, so no DECIMAL column is sure to hold them all."""
+    if abs(message.scale) > SCALE_MAX:
+        raise ValueError(f"a decimal has the scale {message.scale}")
+    return from_typed(Decimal(f"{int.from_bytes(message.value, signed=True)}e{-message.scale}"))
+
+
+_SPECIAL = {
+    "google.protobuf.Timestamp": Compiled(pa.timestamp("ns", "UTC"), lambda message: message.seconds * 1_000_000_000 + message.nanos),
+    "confluent.type.Decimal": Compiled(JSON, _decimal),
+    **{f"google.protobuf.{name}": Compiled(JSON, lambda message: from_typed(_dynamic(message))) for name in ("Struct", "ListValue", "Value")},
+}
+
+
+def _file_of(text: str, name: str) -> FileDescriptorProto:
+    file = FileDescriptorProto.FromString(b64decode(text, validate=True))
+    file.name = name
+    return file
+
+
+def _built_in(name: str) -> FileDescriptorProto:
+    """A file that serializers do not register. Any other is empty, which is enough for those that only define options."""
+    if _GOOGLE.fullmatch(name):
+        try:
+            return FileDescriptorProto.FromString(import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2").DESCRIPTOR.serialized_pb)
+        except ImportError:
+            pass
+    found = re.fullmatch(r"confluent/types?/(decimal|variant)\.proto", name)
+    if found is None:
+        return FileDescriptorProto(name=name)
+    message, kinds = _CONFLUENT_TYPES[found[1]]
+    fields = [
+        FieldDescriptorProto(name=field, number=number, type=kind, label=FieldDescriptorProto.LABEL_OPTIONAL)
+        for number, (field, kind) in enumerate(kinds.items(), 1)
+    ]
+    return FileDescriptorProto(name=name, package="confluent.type", syntax="proto3", message_type=[DescriptorProto(name=message, field=fields)])
+
+
+def _positions(messages: Any, outer: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:
+    for index, message in enumerate(messages):
+        name = f"{scope}.{message.name}".lstrip(".")
+        if not message.options.map_entry:
+            yield (*outer, index), name
+            yield from _positions(message.nested_type, (*outer, index), name)

@@ -1,0 +1,142 @@
+"""Reads ranges of offsets as chunks of records, and finds the ranges of a window. Knows no formats and no SQL."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from time import monotonic
+
+from chronik._sql.errors import SqlError
+from chronik._sql.link import Link
+from chronik._sql.records import BatchError, Records, split_batches
+from chronik._sql.source import Piece, Topic
+from chronik._sql.window import Window
+
+FIRST_FETCH_BYTES = 32 << 10
+FETCH_BYTES_MAX = 1 << 20
+"""Per partition. Fetches and chunks begin small, because a LIMIT may need little."""
+FIRST_CHUNK_RECORDS = 512
+CHUNK_RECORDS_MAX = 8192
+CHUNK_BYTES_MAX = 4 << 20
+BYTES_PER_RECORD = 1024
+"""A guess, with which a short range is not fetched with a megabyte."""
+BACKWARD_RECORDS_MAX = 200_000
+
+Spans = dict[int, range]
+"""Offsets by partition."""
+Seek = Callable[[int, range], range]
+"""Takes a partition and the offsets that are left of it, and returns them without those at the beginning that need not be read."""
+
+
+def read(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | None = None, counted: bool = False) -> Iterator[Records]:
+    """Yield the records of `spans`, each partition in its order. No chunk is empty. `counted`: as progress of the query."""
+    chunk = Records()
+    records_max = FIRST_CHUNK_RECORDS
+    for piece, span in _pieces(link, topic, spans, seek, counted):
+        try:
+            for batch in split_batches(piece.batches):
+                if int.from_bytes(batch[:8]) >= span.stop:
+                    break
+                chunk.add(piece.partition, batch, span.start, span.stop)
+                if len(chunk.offsets) >= records_max or chunk.size_bytes >= CHUNK_BYTES_MAX:
+                    link.check_not_stopped()
+                    if chunk:
+                        yield chunk
+                    chunk = Records()
+                    records_max = min(4 * records_max, CHUNK_RECORDS_MAX)
+        except BatchError as error:
+            raise SqlError("failed", f"{topic.name}-{piece.partition}: {error}") from None
+    if chunk:
+        yield chunk
+
+
+def _pieces(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | None, counted: bool) -> Iterator[tuple[Piece, range]]:
+    """Yield fetched batches with the offsets that are wanted of them. Partitions take turns."""
+    left = {partition: span for partition, span in spans.items() if span}
+    if counted:
+        link.count(total=sum(map(len, left.values())))
+    bytes_max = FIRST_FETCH_BYTES
+    progress_s = monotonic()
+    while left:
+        size_bytes = min(bytes_max, max(FIRST_FETCH_BYTES, BYTES_PER_RECORD * max(map(len, left.values()))))
+        fetched = link.patiently(link.source.fetch, topic.name, topic.id, {partition: span.start for partition, span in left.items()}, size_bytes)
+        bytes_max = min(4 * bytes_max, FETCH_BYTES_MAX)
+        advanced = [piece for piece in fetched.pieces if piece.next_offset > left[piece.partition].start]
+        for piece in advanced:
+            span = left.pop(piece.partition)
+            yield piece, span
+            rest = range(piece.next_offset, span.stop)
+            if rest and seek is not None:
+                rest = seek(piece.partition, rest)
+            if rest:
+                left[piece.partition] = rest
+            if counted:
+                link.count(done=len(span) - len(rest))
+        if advanced or fetched.throttled:
+            progress_s = monotonic()
+        elif monotonic() > progress_s + link.patience_s:
+            partition, span = next(iter(left.items()))
+            place = f"{topic.name}-{partition} from offset {span.start}"
+            raise SqlError(
+                "unreachable", f"no broker has returned {place} for {link.patience_s:g} s; check the cluster's health, or raise the timeout"
+            )
+
+
+def spans_of(link: Link, topic: Topic, window: Window) -> Spans:
+    """The offsets that contain the records of a window. Timestamps are not ordered, so they may contain older records, too."""
+    spans = {one.partition: range(one.log_start_offset, one.last_stable_offset) for one in topic.ranges}
+    if window.since_ms is not None:
+        spans = from_time(link, topic, spans, window.since_ms)
+    if window.last is not None:
+        spans = _newest(link, topic, spans, window.last, window.since_ms)
+    return spans
+
+
+def from_time(link: Link, topic: Topic, spans: Spans, time_ms: int) -> Spans:
+    """`spans` without the offsets before the first record of at least `time_ms`."""
+    partitions = [partition for partition, span in spans.items() if span]
+    if time_ms <= 0 or not partitions:
+        return spans
+    found = link.patiently(link.source.offsets_at, topic.name, partitions, time_ms)
+    _check_not_deleted(link, topic, spans, found)
+    return {partition: range(max(spans[partition].start, offset), spans[partition].stop) for partition, offset in found.items() if offset >= 0}
+
+
+def _check_not_deleted(link: Link, topic: Topic, spans: Spans, found: dict[int, int]) -> None:
+    """A lookup by time passes over deleted records without an error. They were too old only if a record before the found one is still there."""
+    now = link.patiently(link.source.describe, topic.name)
+    if now.id != topic.id:
+        raise SqlError("failed", f"topic {topic.name} was deleted after the query began")
+    for one in now.ranges:
+        span = spans.get(one.partition)
+        if not span or one.log_start_offset <= span.start:
+            continue
+        offset = found[one.partition]
+        has_older_record = offset > one.log_start_offset or (offset < 0 and one.log_start_offset < span.stop)
+        if not has_older_record:
+            raise SqlError(
+                "failed", f"the records of {topic.name}-{one.partition} at offset {span.start} were deleted after the query began; run it again"
+            )
+
+
+def _newest(link: Link, topic: Topic, spans: Spans, count: int, since_ms: int | None) -> Spans:
+    """As in `kraft-ctl consume --last`: each partition keeps its order, and time decides between partitions."""
+    partitions = [_backwards(link, topic, partition, span, count, len(spans)) for partition, span in spans.items()]
+    merged = heapq.merge(*partitions, reverse=True)
+    wanted = (one for one in merged if since_ms is None or one[0] >= since_ms)
+    starts = {partition: offset for _, partition, offset in islice(wanted, count)}
+    return {partition: range(offset, spans[partition].stop) for partition, offset in starts.items()}
+
+
+def _backwards(link: Link, topic: Topic, partition: int, span: range, count: int, partitions: int) -> Iterator[tuple[int, int, int]]:
+    """Yield (timestamp, partition, offset) of the records, from the last one. Reads in steps that grow, since offsets can be without records."""
+    step_max = max(1, BACKWARD_RECORDS_MAX // partitions)
+    step = min(count // partitions + 1, step_max)
+    while span:
+        found: list[tuple[int, int, int]] = []
+        for chunk in read(link, topic, {partition: span[-step:]}):
+            found += zip(chunk.timestamps, chunk.partitions, chunk.offsets, strict=True)
+        yield from reversed(found)
+        span = span[:-step]
+        step = min(4 * step, step_max)

@@ -1,0 +1,67 @@
+"""What the scans of one query found missing."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import NamedTuple
+
+from chronik._sql.errors import SqlError
+
+
+class Misfits(NamedTuple):
+    """Records of `topic` that were read, and do not fit the columns that the query uses. `first`: place and error of the first."""
+
+    topic: str
+    count: int  # type: ignore[assignment]
+    first: str
+
+
+class Report:
+    """Scans write it from any thread. `warn` gets each note, and the first misfit of each topic, at once."""
+
+    def __init__(self, warn: Callable[[str], None] | None = None) -> None:
+        self.failure: SqlError | None = None
+        self._warn = warn
+        self._lock = threading.Lock()
+        self._notes: list[str] = []
+        self._misfits: dict[str, Misfits] = {}
+
+    def fail(self, error: SqlError) -> None:
+        with self._lock:
+            self.failure = self.failure or error
+
+    def note(self, text: str) -> None:
+        with self._lock:
+            self._notes.append(text)
+        if self._warn is not None:
+            self._warn(text)
+
+    def count(self, misfits: Misfits) -> None:
+        """`misfits`: all of one scan so far. A query may scan a topic several times; the scan with the most counts."""
+        with self._lock:
+            before = self._misfits.get(misfits.topic)
+            if before is None or misfits.count > before.count:
+                self._misfits[misfits.topic] = misfits
+        if before is None and self._warn is not None:
+            self._warn(f"records of {misfits.topic} do not fit its columns. {_details(misfits)}")
+
+    def misfits(self) -> list[Misfits]:
+        with self._lock:
+            return list(self._misfits.values())
+
+    def notes(self) -> list[str]:
+        with self._lock:
+            return list(self._notes)
+
+    def warnings(self) -> list[str]:
+        return [*self.notes(), *(f"{_counted(one)} not fit its columns. {_details(one)}" for one in self.misfits())]
+
+
+def _counted(misfits: Misfits) -> str:
+    return f"1 record of {misfits.topic} does" if misfits.count == 1 else f"{misfits.count} records of {misfits.topic} do"
+
+
+def _details(misfits: Misfits) -> str:
+    advice = "What does not fit is NULL. `where _error is not null` finds these rows, and _raw has their bytes"
+    return f"The first is at {misfits.first}. {advice}"

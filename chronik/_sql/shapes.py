@@ -1,0 +1,129 @@
+"""Infers the type of JSON values from a sample, and from what a JSON Schema declares."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from itertools import chain
+from typing import Any
+
+import pyarrow as pa
+
+from chronik._sql.arrays import doubles
+from chronik._sql.json_values import Literal, is_double, number_of
+from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, decimal
+
+FIELDS_MAX = 200
+TOP_FIELDS_MAX = 2000
+"""An object with more names uses them as data, and is JSON."""
+SCALE_MIN = 9
+"""A decimal gets at least so many digits after the point if there is room, for values after the sample."""
+_INT64 = range(-(1 << 63), 1 << 63)
+
+
+class Shape:
+    """What is known about the values at one place. Its size does not grow with their number."""
+
+    def __init__(self, depth: int = 0) -> None:
+        self.kinds: set[type] = set()
+        self._depth = depth
+        self._is_open = depth > DEPTH_MAX
+        self._fields: dict[str, Shape] = {}
+        self._item: Shape | None = None
+        self._fits_int64 = True
+        self._fits_double = True
+        self._whole_digits = 0
+        self._scale = 0
+
+    def field(self, name: str) -> Shape:
+        if name not in self._fields:
+            self._fields[name] = Shape(self._depth + 1)
+            if len(self._fields) > (FIELDS_MAX if self._depth else TOP_FIELDS_MAX):
+                self.open()
+        return self._fields[name]
+
+    def item(self) -> Shape:
+        if self._item is None:
+            self._item = Shape(self._depth + 1)
+        return self._item
+
+    def open(self) -> None:
+        """The values can be anything."""
+        self._is_open = True
+
+    @property
+    def is_open(self) -> bool:
+        return self._is_open
+
+    def add(self, values: Sequence[Any]) -> None:
+        """`values`: as `json_values.decoder` returns them."""
+        kinds = set(map(type, values)) - {type(None)}
+        self.kinds |= kinds
+        if self._is_open:
+            return
+        if dict in kinds:
+            self._add_objects([one for one in values if type(one) is dict])
+        if list in kinds:
+            self.item().add(list(chain.from_iterable(one for one in values if type(one) is list)))
+        if int in kinds:
+            self._add_integers([one for one in values if type(one) is int])
+        if Literal in kinds:
+            self._add_fractions([one for one in values if type(one) is Literal])
+
+    def _add_objects(self, objects: list[dict[str, Any]]) -> None:
+        for name in dict.fromkeys(chain.from_iterable(objects)):
+            field = self.field(name)
+            if self._is_open:
+                return
+            field.add([one.get(name) for one in objects])
+
+    def _add_integers(self, numbers: list[int]) -> None:
+        lowest = min(numbers)
+        highest = max(numbers)
+        self._fits_int64 &= lowest in _INT64 and highest in _INT64
+        self._whole_digits = max(self._whole_digits, Decimal(max(-lowest, highest)).adjusted() + 1)
+        if self._fits_double and max(-lowest, highest) > 1 << 53:
+            self._fits_double = all(is_double(Decimal(one)) for one in numbers)
+
+    def _add_fractions(self, literals: list[Literal]) -> None:
+        self._fits_double = self._fits_double and doubles(literals) is not None
+        for text in set(map(bytes, literals)):
+            whole, _, fraction = text.lstrip(b"-").partition(b".")
+            if fraction.isdigit():
+                self._note_digits(len(whole), len(fraction))
+                continue
+            number = number_of(Literal(text))
+            exponent = number.as_tuple().exponent
+            if isinstance(exponent, int):
+                self._note_digits(number.adjusted() + 1, -exponent)
+            else:
+                self._note_digits(DIGITS_MAX + 1, 0)
+
+    def _note_digits(self, whole_digits: int, scale: int) -> None:
+        if whole_digits > self._whole_digits:
+            self._whole_digits = whole_digits
+        if scale > self._scale:
+            self._scale = scale
+
+    def type(self) -> pa.DataType:
+        if self._is_open:
+            return JSON
+        if not self.kinds:
+            return NULL
+        if self.kinds == {dict}:
+            return pa.struct({name: field.type() for name, field in self._fields.items()})
+        if self.kinds == {list}:
+            return pa.list_(self.item().type())
+        if self.kinds == {str}:
+            return pa.string()
+        if self.kinds == {bool}:
+            return pa.bool_()
+        if self.kinds == {int}:
+            return pa.int64() if self._fits_int64 else decimal(self._whole_digits, 0)
+        if self.kinds <= {int, Literal}:
+            return pa.float64() if self._fits_double else self._decimal()
+        return JSON
+
+    def _decimal(self) -> pa.DataType:
+        has_room = self._whole_digits + SCALE_MIN < DIGITS_MAX
+        return decimal(self._whole_digits, max(self._scale, SCALE_MIN) if has_room else self._scale)

@@ -1,0 +1,27 @@
+"""The part of each topic that a query sees."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from chronik._sql.errors import SqlError
+
+SAMPLE_RECORDS = 4000
+
+
+@dataclass(frozen=True, slots=True)
+class Window:
+    """`since_ms`: only records with at least this timestamp. `last`: only so many of the newest records; with `since_ms`, of those.
+
+    `sample`: about so many records determine the columns of a topic; None: all.
+    """
+
+    since_ms: int | None = None
+    last: int | None = None
+    sample: int | None = SAMPLE_RECORDS
+
+    def __post_init__(self) -> None:
+        if self.last is not None and not (isinstance(self.last, int) and self.last >= 0):
+            raise SqlError("query", f"last is {self.last!r}, but must be a number of records")
+        if self.sample is not None and not (isinstance(self.sample, int) and self.sample >= 1):
+            raise SqlError("query", f"sample is {self.sample!r}, but must be a number of records from 1, or all")

@@ -1,0 +1,114 @@
+"""Finds the schema with which a key or value was written. As in Confluent's serializers, a header or the first five bytes name it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import lru_cache
+from typing import Any, Protocol
+from uuid import UUID
+
+import pyarrow as pa
+
+from chronik._sql import json_values
+from chronik._sql.avro import AvroSchema
+from chronik._sql.errors import SqlError
+from chronik._sql.json_schema import JsonSchema
+from chronik._sql.link import Link
+from chronik._sql.protobuf import ProtobufSchema
+from chronik._sql.source import Schema
+
+SCHEMAS_MAX = 1000
+ID_BYTES = 5
+GUID_BYTES = 17
+PLAIN_JSON = JsonSchema()
+
+Parsed = AvroSchema | JsonSchema | ProtobufSchema
+
+
+class Writer(Protocol):
+    """An Avro schema, a JSON Schema, or one message of a Protobuf schema."""
+
+    @property
+    def type(self) -> pa.DataType:
+        """The own type of its values; see `arrays`."""
+
+    def decoder(self, wanted: Collection[str] | None) -> Callable[[bytes], Any]:
+        """A function that decodes the data after the id, and raises `json_values.DECODE_ERRORS`. It may leave out fields that are not `wanted`."""
+
+
+class Writers:
+    """The schemas of one query. A schema that is unknown or invalid is a ValueError; a registry that fails is a SqlError."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._find = lru_cache(SCHEMAS_MAX)(self._load)
+        self._version = lru_cache(SCHEMAS_MAX)(lambda subject, version: self._ask(link.source.version, subject, version))
+        self.message = lru_cache(SCHEMAS_MAX)(ProtobufSchema.message)
+        self._was_reached = False
+
+    def by_id(self, schema_id: bytes) -> Parsed:
+        """`schema_id`: a zero and the id, or a one and the guid."""
+        found = self._find(schema_id)
+        if isinstance(found, str):
+            raise ValueError(found)
+        return found
+
+    def of_subject(self, subject: str) -> list[Parsed]:
+        """All versions that are valid, from the oldest."""
+        found = []
+        for version in sorted(self._ask(self._link.source.versions, subject)):
+            try:
+                found.append(self._parse(self._required(subject, version)))
+            except json_values.DECODE_ERRORS:
+                continue  # a record of this version reports why
+        return found
+
+    def _ask(self, method: Callable[..., Any], *arguments: object) -> Any:
+        """A registry that has never answered is likely not there, and is not waited for."""
+        found = (self._link.patiently if self._was_reached else self._link.once)(method, *arguments)
+        self._was_reached = True
+        return found
+
+    def _load(self, schema_id: bytes) -> Parsed | str:
+        name = str(UUID(bytes=schema_id[1:])) if schema_id[0] else int.from_bytes(schema_id)
+        try:
+            schema = self._ask(self._link.source.schema, name) if name and not _is_negative(schema_id) else None
+            return f"the registry has no schema {name}" if schema is None else self._parse(schema)
+        except json_values.DECODE_ERRORS as error:
+            return f"its schema {name} cannot be used: {error}"
+        except SqlError as error:
+            if error.kind != "no_registry":
+                raise
+            return f"it names schema {name}, but {error}"
+
+    def _parse(self, schema: Schema) -> Parsed:
+        texts: dict[str, str] = {}
+        self._add_references(schema, texts, set())
+        if schema.kind == "PROTOBUF":
+            return ProtobufSchema(schema.text, texts)
+        decode = json_values.decoder().decode
+        documents = {name: decode(text) for name, text in texts.items()}
+        if schema.kind == "AVRO":
+            return AvroSchema(decode(schema.text), documents.values())
+        if schema.kind == "JSON":
+            return JsonSchema(decode(schema.text), documents)
+        raise ValueError(f"the format {schema.kind} is not supported")
+
+    def _add_references(self, schema: Schema, texts: dict[str, str], seen: set[str]) -> None:
+        """Each text comes after those that it needs."""
+        for reference in schema.references:
+            if reference.name not in seen:
+                seen.add(reference.name)
+                other = self._required(reference.subject, reference.version)
+                self._add_references(other, texts, seen)
+                texts[reference.name] = other.text
+
+    def _required(self, subject: str, version: int) -> Schema:
+        schema: Schema | None = self._version(subject, version)
+        if schema is None:
+            raise ValueError(f"the registry has no version {version} of subject {subject}")
+        return schema
+
+
+def _is_negative(schema_id: bytes) -> bool:
+    return schema_id[0] == 0 and schema_id[1] >= 0x80

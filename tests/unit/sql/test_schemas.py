@@ -1,0 +1,157 @@
+"""Columns from Avro, Protobuf and JSON Schema. tests/property/test_sql.py compares random data with the registry's codec."""
+
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+from chronik._sql.errors import SqlError
+from gateway.registry.schema import guid_of
+
+
+def record(name="R", **fields):
+    return {"type": "record", "name": name, "fields": [{"name": name, "type": kind} for name, kind in fields.items()]}
+
+
+def write(source, kind, schema, *values, subject="t-value", message=None, references=()):
+    schema_id = source.register(subject, kind, schema, references)
+    source.produce("t", *(source.codec.encode(one, schema_id, message) for one in values))
+    return schema_id
+
+
+def types_of(source, **window):
+    return {name: kind for name, kind in source.engine(**window).columns("t") if name in ("_key", "_value") or not name.startswith("_")}
+
+
+def test_logical_types_of_avro(source):
+    def logical(kind, name, **more):
+        return {"type": kind, "logicalType": name, **more}
+
+    schema = record(
+        price=logical("bytes", "decimal", precision=30, scale=2),
+        day=logical("int", "date"),
+        at=logical("long", "timestamp-millis"),
+        clock=logical("int", "time-millis"),
+        exact=logical("long", "timestamp-nanos"),
+    )
+    usual = {"price": "1234567890123456789012345678.91", "day": 1, "at": 1500, "clock": 5, "exact": 1_000_000_001}
+    write(source, "AVRO", schema, usual, usual | {"at": 2**63 - 1})
+    rest = date(1970, 1, 2), time(0, 0, 0, 5000), "1970-01-01 00:00:01.000000001+00"
+    assert source.rows('select price, day, clock, exact::text, "at", _error from t') == [
+        (Decimal(usual["price"]), *rest, datetime(1970, 1, 1, 0, 0, 1, 500_000, UTC), None),
+        (Decimal(usual["price"]), *rest, None, "value.at: 9223372036854775807 does not fit the type TIMESTAMP"),
+    ]
+
+
+def test_the_columns_are_those_of_all_versions_also_outside_the_sample(source):
+    first = write(source, "AVRO", record(n="int", old="string"), *[{"n": 1, "old": "a"}] * 10)
+    write(source, "AVRO", record(n="long", new=["null", "double"]), {"n": 2**40, "new": 0.5})
+    source.produce("t", *[source.codec.encode({"n": 1, "old": "a"}, first)] * 10)
+    assert types_of(source, sample=4) == {"_key": "VARCHAR", "n": "BIGINT", "old": "VARCHAR", "new": "DOUBLE"}
+    assert source.rows("select n, old, new, _error from t where _offset in (9, 10)", sample=4) == [(1, "a", None, None), (2**40, None, 0.5, None)]
+
+
+def test_a_schema_of_another_subject_outside_the_sample_fills_what_fits(source):
+    first = write(source, "AVRO", record(n="int", m="float"), *[{"n": 1, "m": 1.0}] * 10)
+    values = [{"n": 5, "m": 0.5, "more": None}, {"n": 2**40, "m": 0.5, "more": None}, {"n": 5, "m": 0.1, "more": None}, {"n": 5, "m": 1, "more": 1}]
+    write(source, "AVRO", record(n="long", m="double", more=["null", "int"]), *values, subject="other")
+    source.produce("t", *[source.codec.encode({"n": 1, "m": 1.0}, first)] * 10)
+    assert source.rows("select n, m, _error from t where _offset between 10 and 13", sample=4) == [
+        (5, 0.5, None),
+        (None, 0.5, "value.n: 1099511627776 does not fit the type INTEGER"),
+        (5, None, "value.m: 0.1 does not fit the type FLOAT"),
+        (5, 1, "value.more: there is no column for this field"),
+    ]
+
+
+def test_types_that_disagree_and_types_inside_themselves_are_json(source):
+    write(source, "AVRO", record(a="int", next=["null", "R"]), {"a": 1, "next": {"a": 2, "next": None}})
+    write(source, "AVRO", record(a="string"), {"a": "1"})
+    assert source.rows("select a, next from t") == [("1", '{"a":2,"next":null}'), ('"1"', None)]
+
+
+def test_a_union_of_referenced_records_has_a_column_for_each(source):
+    source.register("paid", "AVRO", record("shop.Paid", cents="int"))
+    source.register("sent", "AVRO", record("shop.Sent", to="string"))
+    references = [("shop.Paid", "paid", 1), ("shop.Sent", "sent", 1)]
+    write(source, "AVRO", ["shop.Paid", "shop.Sent"], {"shop.Paid": {"cents": 5}}, {"shop.Sent": {"to": "Ulm"}}, references=references)
+    assert source.rows("select Paid.cents, Sent.to from t") == [(5, None), (None, "Ulm")]
+
+
+@pytest.mark.parametrize("body", [b"", b"\x02", b"\x00\x00\x00", b"\xfe\xff\xff\xff\x0f\x00\x00", b"\x00\x01", b"\x00\x02\xff", b"\xff" * 20])
+def test_damaged_avro_is_a_row_with_an_error(source, body):
+    schema_id = write(source, "AVRO", record(a={"type": "array", "items": "null"}, s="string"), {"a": [None], "s": "x"})
+    source.produce("t", b"\0" + schema_id.to_bytes(4) + body)
+    assert source.rows("select s, _error is not null from t") == [("x", False), (None, True)]
+
+
+PROTO = """syntax = "proto3"; package shop;
+import "google/protobuf/timestamp.proto"; import "google/protobuf/wrappers.proto"; import "google/protobuf/struct.proto";
+import "confluent/meta.proto"; import "confluent/type/decimal.proto"; import "address.proto";
+message Other { int32 unused = 1; }
+message Order {
+  enum State { NEW = 0; PAID = 1; }
+  uint64 id = 1 [(confluent.field_meta).doc = "x"]; State state = 2; optional int32 count = 3; google.protobuf.Timestamp made = 4;
+  google.protobuf.StringValue note = 5; google.protobuf.Struct more = 6; confluent.type.Decimal price = 7; Address home = 8;
+  map<int32, string> names = 9; repeated Order parts = 10;
+}"""
+
+
+def test_protobuf_with_imports_and_a_message_that_is_not_the_first(source):
+    source.register("address", "PROTOBUF", 'syntax = "proto3"; package shop; message Address { string city = 1; }')
+    full = {"id": 2**64 - 1, "state": "PAID", "count": 0, "made": "1970-01-01T00:00:01.000000002Z", "note": "n", "more": {"a": [True]}}
+    full |= {"price": {"value": "B88=", "scale": 2}, "home": {"city": "Ulm"}, "names": {"1": "a"}, "parts": [{"id": 3}]}
+    write(source, "PROTOBUF", PROTO, full, {}, message="Order", references=[("address.proto", "address", 1)])
+    assert "unused" not in types_of(source)
+    assert source.rows("select id, state, count, made::text, note, more, price, home, names, parts[1] ->> 'id', _error from t") == [
+        (2**64 - 1, "PAID", 0, "1970-01-01 00:00:01.000000002+00", "n", '{"a":[true]}', "19.99", {"city": "Ulm"}, {1: "a"}, "3", None),
+        (0, "NEW", None, None, None, None, None, None, {}, None, None),
+    ]
+
+
+def test_protobuf_fields_that_the_schema_lacks_are_reported(source):
+    schema_id = write(source, "PROTOBUF", 'syntax = "proto3"; message M { int32 a = 1; }', {"a": 1})
+    source.produce("t", source.codec.encode({"a": 2}, schema_id) + b"\x10\x01")
+    assert source.rows("select a, _error from t") == [(1, None), (2, "value.@unknown: there is no column for this field")]
+
+
+def test_a_json_schema_gives_columns_that_no_record_has(source):
+    properties = {"n": {"type": "number"}, "to": {"$ref": "#/$defs/to"}, "self": {"$ref": "#"}, "s": {"type": ["string", "null"]}}
+    schema = {"type": "object", "properties": properties, "$defs": {"to": {"properties": {"zip": {"type": "integer"}}}}}
+    write(source, "JSON", schema, {"extra": True, "n": 1})
+    assert types_of(source) == {"_key": "VARCHAR", "n": "DOUBLE", "to": "STRUCT(zip BIGINT)", "self": "JSON", "s": "VARCHAR", "extra": "BOOLEAN"}
+    assert source.rows("select n, extra from t") == [(1.0, True)]
+
+
+def test_keys_and_plain_values_with_schemas_and_ids_in_headers(source):
+    key = source.codec.encode({"id": 7}, source.register("t-key", "AVRO", record(id="long")))
+    schema_id = source.register("t-value", "AVRO", '"string"')
+    data = source.codec.encode("a", schema_id)
+    guid = UUID(guid_of(source.registry.by_id(schema_id))).bytes
+    source.produce("t", data, key=key)
+    source.produce("t", data[5:], key=key, headers=(("__value_schema_id", b"\1" + guid),))
+    assert source.rows("select _key.id, _value, _error from t") == [(7, "a", None)] * 2
+
+
+def test_a_topic_that_moved_from_json_to_avro_has_one_set_of_columns(source):
+    source.produce("t", {"n": 1, "s": "json"}, None)
+    write(source, "AVRO", record(n="int", s="string"), {"n": 2, "s": "avro"})
+    assert source.rows("select n, s, _tombstone, _error from t") == [(1, "json", False, None), (None, None, True, None), (2, "avro", False, None)]
+
+
+def test_without_a_registry_values_are_bytes_and_the_query_says_so(source):
+    write(source, "AVRO", record(n="int"), {"n": 1})
+
+    def absent(*_):
+        raise SqlError(kind, "no registry here")
+
+    source.schema = source.versions = absent
+    kind = "no_registry"
+    assert source.rows("select _value from t") == [(b"\0\0\0\0\1\2",)]
+    assert "the values of t are shown as bytes" in source.warnings[0]
+    with pytest.raises(SqlError, match="no registry here"):
+        source.rows("select n from t")
+    kind = "unreachable"
+    with pytest.raises(SqlError, match="no registry here"):
+        source.rows("from t")
