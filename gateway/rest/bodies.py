@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+import zlib
+from collections.abc import AsyncIterator, Iterator
 from typing import Annotated, Any, TypeVar
 
 import msgspec
@@ -14,8 +15,10 @@ from chronik._kafka.client import exact_json
 from gateway.rest.errors import Code, RestError
 
 BODY_BYTES_MAX = 16 << 20
+INFLATED_PIECE_BYTES = 256 << 10
+GZIP_WINDOW = 16 + zlib.MAX_WBITS
 V2, PLAIN = "application/vnd.kafka.v2+json", "application/json"
-MEDIA_TYPE = re.compile(r"application/(?:json|vnd\.kafka(?:\.(binary|json|avro|jsonschema|protobuf))?(?:\.v2)?\+json)")
+MEDIA_TYPE = re.compile(r"application/(?:json|octet-stream|vnd\.kafka(?:\.(binary|json|avro|jsonschema|protobuf))?(?:\.v2)?\+json)")
 _OUTSIDE, _INSIDE = re.compile(rb'["{}]'), re.compile(rb'["\\]')
 
 Int32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
@@ -32,9 +35,37 @@ def format_of(request: Request) -> str:
     return found[1] or "binary"
 
 
+def pieces(request: Request) -> AsyncIterator[bytes]:
+    """The body as it arrives, without its compression."""
+    is_compressed = request.headers.get("content-encoding", "").lower() == "gzip" and not request.app.state.has_old_forms
+    return inflated(request.stream()) if is_compressed else request.stream()
+
+
+async def inflated(compressed: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yields small pieces, so that the reader can stop a body that expands beyond its limit. It may consist of several gzip members."""
+    member = None
+    async for rest in compressed:
+        has_more = bool(rest)
+        while has_more:
+            member = member or zlib.decompressobj(GZIP_WINDOW)
+            try:
+                piece = member.decompress(rest, INFLATED_PIECE_BYTES)
+            except zlib.error as error:
+                raise RestError(Code.BAD_REQUEST, f"The request has Content-Encoding: gzip, but is not valid gzip: {error}") from None
+            yield piece
+            if member.eof:
+                rest, member = member.unused_data, None
+                has_more = bool(rest)
+            else:
+                rest = member.unconsumed_tail
+                has_more = len(piece) == INFLATED_PIECE_BYTES
+    if member is not None:
+        raise RestError(Code.BAD_REQUEST, "The request ends in the middle of its gzip data")
+
+
 async def read(request: Request) -> bytes:
     body = bytearray()
-    async for piece in request.stream():
+    async for piece in pieces(request):
         body += piece
         _check_size(len(body))
     if body:

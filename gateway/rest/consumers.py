@@ -138,9 +138,13 @@ def _commit(instance: Instance, body: bytes) -> Any:
     return []
 
 
-def _committed(instance: Instance, body: bytes) -> Any:
-    found = instance.consumer.committed(_places(body))
-    return {"offsets": [_shown(place) | one._asdict() for place, one in found.items()]}
+async def committed(request: Request) -> Response:
+    body = await read(request)
+    async with request.app.state.instances.using(_name(request)) as instance:
+        if not body and not request.app.state.has_old_forms:
+            raise RestError(Code.NO_PARTITION, 'Name the partitions in the body of this GET: {"partitions": [{"topic": "orders", "partition": 0}]}')
+        found = await instance.call(lambda: instance.consumer.committed(_places(body)))
+    return answer({"offsets": [_shown(place) | one._asdict() for place, one in found.items()]})
 
 
 def _seek(instance: Instance, body: bytes) -> None:
@@ -218,7 +222,7 @@ routes = [
     _route("POST", "assignments", _assign),
     _route("GET", "assignments", _assignment),
     _route("POST", "offsets", _commit),
-    _route("GET", "offsets", _committed),
+    Route(f"{_INSTANCE}/offsets", committed),
     _route("POST", "positions", _seek),
     _route("POST", "positions/beginning", partial(_seek_to, EARLIEST)),
     _route("POST", "positions/end", partial(_seek_to, LATEST)),

@@ -113,11 +113,19 @@ class Converter:
             try:
                 return msgspec.Raw(exact_json.encode(exact_json.loads(data.decode())))
             except (ValueError, RecursionError) as error:
-                raise DataError(f"its {part} is not JSON: {error}") from None
+                return self._plain_key(data, part, f"is not JSON: {error}")
         decoded = self._codec.decode(data, headers, part)
         if decoded is None:
-            raise DataError(f"its {part} has no schema id")
+            return self._plain_key(data, part, "has no schema id")
         return decoded.value
+
+    def _plain_key(self, data: bytes, part: str, problem: str) -> str:
+        """Many producers use JSON or a schema only for their values, and text for their keys. Raises DataError with `problem` for other data."""
+        if part == "key" and not self.has_old_forms:
+            text = data.decode(errors="surrogateescape")
+            if text.isprintable():
+                return text
+        raise DataError(f"its {part} {problem}") from None
 
 
 def _from_base64(text: str) -> bytes:

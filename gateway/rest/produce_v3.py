@@ -19,7 +19,7 @@ from chronik._kafka.records.reader import Record
 from gateway.registry.errors import DataError
 from gateway.registry.naming import subject_name
 from gateway.registry.schema import LATEST, Schema
-from gateway.rest.bodies import PLAIN, Int32, Splitter, answer, format_of, parse, read
+from gateway.rest.bodies import PLAIN, Int32, Splitter, answer, format_of, parse, pieces, read
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.formats import FORMAT_OF_TYPE, SCHEMA_TYPES, Converter
 from gateway.rest.threads import in_thread
@@ -152,7 +152,7 @@ class _Duplex(StreamingResponse):
 async def _stream(request: Request) -> AsyncIterator[bytes]:
     splitter = Splitter()
     try:
-        async for piece in request.stream():
+        async for piece in pieces(request):
             if bodies := list(splitter.feed(piece)):
                 yield _lines(await in_thread(request, _Group(request).produce, bodies))
         if splitter.rest.strip():

@@ -1,6 +1,8 @@
 """The values and rules of Confluent's REST proxy, and the key that brings back those of 0.3.0."""
 
-from base64 import b64decode
+import gzip
+import json
+from base64 import b64decode, b64encode
 
 import httpx
 import pytest
@@ -101,3 +103,68 @@ def test_positions_by_time_and_confluents_other_spellings(http):
     assert http.post(f"{reader}/subscription", json={"topics": []}).status_code == 204
     assert http.get(f"{reader}/assignments").json() == {"partitions": []}
     assert http.post("/").json() == {}
+
+
+@pytest.mark.parametrize("form", ["json", "avro"])
+def test_keys_of_plain_text_beside_values_with_a_format(http, form):
+    topic = f"text-keys-{form}"
+    schema_id = produce(http, topic, "avro", 1, value_schema='"int"')["value_schema_id"] if form == "avro" else None
+    value = schema_id.to_bytes(5) + b"\2" if schema_id else b"1"
+    keys = ["d5f8-Zoë 1".encode(), b"", b"\xff\1"]
+    records = [{"key": b64encode(key).decode(), "value": b64encode(value).decode()} for key in keys]
+    first = http.post(f"/topics/{topic}", headers=typed("binary"), json={"records": records}).json()["offsets"][0]["offset"]
+    reader = http.reader(topic, form)
+    http.post(f"{reader}/positions", json={"offsets": [{"topic": topic, "partition": 0, "offset": first}]})
+    if not http.is_old:
+        assert [(one["key"], one["value"]) for one in http.get(f"{reader}/records?timeout=30000").json()] == [("d5f8-Zoë 1", 1), ("", 1)]
+    refusal = http.get(f"{reader}/records?timeout=30000").json()
+    assert refusal["error_code"] == 42203 and refusal["message"].startswith(f"Offset {first if http.is_old else first + 2} of")
+
+
+def test_compressed_requests(http):
+    url = http.create_topic("zipped")
+    headers = typed("json") | {"Content-Encoding": "gzip"}
+    found = http.post("/topics/zipped", headers=headers, content=gzip.compress(b'{"records": [{"value": 1}]}')).json()
+    assert found.get("error_code") == (400 if http.is_old else None)
+    if not http.is_old:
+        members = (gzip.compress(json.dumps({"value": {"type": "JSON", "data": number}}).encode()) for number in (2, 3))
+        assert [json.loads(line)["offset"] for line in http.post(url, headers=headers, content=members).text.splitlines()] == [1, 2]
+        assert http.post("/topics/zipped", headers=headers, content=gzip.compress(bytes(17 << 20), 1)).status_code == 413
+        assert http.values("zipped", "json") == [1, 2, 3]
+
+
+def test_the_examples_of_confluents_reference(http):
+    http.create_topic("reference", 2)
+    generic = {"Content-Type": "application/octet-stream", "Accept": "application/vnd.kafka.v2+json; q=0.9, application/json; q=0.5"}
+    assert http.post("/topics/reference/partitions/0", headers=generic, json={"records": [{"key": "a2V5", "value": "a2Fma2E="}]}).json() == {
+        "offsets": [{"partition": 0, "offset": 0, "error_code": None, "error": None}],
+        "key_schema_id": None,
+        "value_schema_id": None,
+    }
+    assert produce(http, "named-int", "avro", 12, value_schema='{"name":"int","type": "int"}')["offsets"][0]["offset"] == 0
+    partition = {"partition": 1, "leader": 1, "replicas": [{"broker": 1, "leader": True, "in_sync": True}]}
+    assert http.get("/topics/reference/partitions/1").json() == http.get("/topics/reference").json()["partitions"][1] == partition
+    settings = {"name": "one", "format": "binary", "auto.offset.reset": "earliest", "auto.commit.enable": "false"}
+    created = http.post("/consumers/reference/", json=settings).json()
+    url, place = created["base_uri"], {"topic": "reference", "partition": 0}
+    assert created["instance_id"] == "one" and url.endswith("/consumers/reference/instances/one")
+    assert http.post(f"{url}/assignments", json={"partitions": [place]}).status_code == 204
+    assert http.get(f"{url}/records?timeout=30000&max_bytes=300000").json() == [{**place, "key": "a2V5", "value": "a2Fma2E=", "offset": 0}]
+    assert http.post(f"{url}/offsets", json={"offsets": [{**place, "offset": 20}]}).status_code == 200
+    assert http.request("GET", f"{url}/offsets", json={"partitions": [place]}).json() == {"offsets": [{**place, "offset": 21, "metadata": ""}]}
+    refusals = [
+        (40401, http.get("/topics/none/partitions")),
+        (40402, http.get("/topics/reference/partitions/2")),
+        (40402, http.post("/topics/reference/partitions/2", json={"records": [{"value": ""}]})),
+        (422, http.post("/topics/reference", json={"records": []})),
+        (42201, http.post("/topics/reference", headers=typed("avro"), json={"records": [{"key": 1}]})),
+        (42202, http.post("/topics/reference", headers=typed("avro"), json={"records": [{"value": 1}]})),
+        (42205, http.post("/topics/reference", headers=typed("avro"), json={"value_schema": "{", "records": [{"value": 1}]})),
+        (40902, http.post("/consumers/reference", json=settings)),
+        (42204, http.post("/consumers/reference", json={"auto.offset.reset": "first"})),
+        (40903, http.post(f"{url}/subscription", json={"topics": ["reference"]})),
+        (40601, http.get(f"{url}/records", headers={"Accept": "application/vnd.kafka.avro.v2+json"})),
+        (422 if http.is_old else 40402, http.get(f"{url}/offsets")),
+        (40403, http.delete(f"{url}-none")),
+    ]
+    assert [(one.json()["error_code"], one.status_code) for _, one in refusals] == [(code, int(str(code)[:3])) for code, _ in refusals]
