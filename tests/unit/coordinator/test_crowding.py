@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from broker.coordinator.transactions.crowding import family_of, making_room
+from broker.coordinator.transactions.crowding import NEWEST_KEPT, family_of, making_room
 from broker.coordinator.transactions.state import Transaction, TransactionState
 
 
@@ -27,3 +27,16 @@ def test_without_a_large_family_the_oldest_go():
     source = random.Random(1)
     names = ["".join(source.choices("ghijklmnop", k=12)) for _ in range(95)]
     assert making_room(idle([*names, *(f"streams-{number}" for number in range(5))]), 1.0, 1_000) == names[:15]
+
+
+@pytest.mark.parametrize("running", [["job2"], [f"job-{letter}" for letter in "ghijklmnopqrst"]], ids=["one family", "no large family"])
+def test_a_stopped_job_keeps_the_ids_of_its_last_checkpoints(running):
+    names = [f"job1-{subtask}-{checkpoint}" for checkpoint in range(100) for subtask in range(2)]
+    last = names[-2 * NEWEST_KEPT :]
+    for checkpoint in range(3_000 // len(running)):
+        names += [f"{job}-0-{checkpoint}" for job in running]
+        if len(names) >= 300:
+            removed = set(making_room(idle(names), len(names) / 300, 1_000))
+            names = [name for name in names if name not in removed]
+        assert len(names) < 300
+    assert [name for name in names if name.startswith("job1")] == last
