@@ -57,12 +57,12 @@ groups:
         annotations:
           summary: "Tiered records cannot be uploaded, read or deleted; `kraft-ctl health` says why"
           runbook: docs/guides/tiered-storage.md
-      - alert: ChronikBackupBehind
-        expr: max(chronik_problems{code=~"backup_behind|backup_not_collected|remote_not_owner"}) > 0
+      - alert: ChronikBackupNotCollected
+        expr: max(chronik_problems{code="backup_not_collected"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The backup is behind, or another cluster owns the bucket; `kraft-ctl health` says why"
+          summary: "Old backups are not deleted from the bucket; `kraft-ctl health` says why"
           runbook: docs/operations/backup.md
       - alert: ChronikBucketFillsDisk
         expr: chronik_problems{code="remote_disk_filling"} > 0 and on (instance) predict_linear(chronik_disk_free_bytes[15m], 4 * 3600) < 0

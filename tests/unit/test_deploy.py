@@ -41,6 +41,26 @@ def test_every_alert_names_a_page() -> None:
     assert len(pages) == text.count("- alert:") and all((ROOT / page).exists() for page in pages)
 
 
+def test_no_two_alerts_have_one_name() -> None:
+    names = [name for file in RULES.parent.glob("*.rules.yml") for name in re.findall(r"alert: (\w+)", file.read_text())]
+    assert len(names) == len(set(names)) > 20
+
+
+@pytest.mark.parametrize(
+    ("code", "alert"),
+    [("backup_behind", "ChronikBackupBehind"), ("backup_not_collected", "ChronikBackupNotCollected"), ("remote_not_owner", "ChronikBucketNotOwned")],
+)
+def test_a_problem_of_the_backup_fires_one_alert(code: str, alert: str, tmp_path: Path) -> None:
+    firing = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "15m"}
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": f'chronik_problems{{code="{code}"}}', "values": "1x20"}],
+        "promql_expr_test": [{**firing, "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}]}],
+    }
+    (tmp_path / "tests.json").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [test]}))
+    promtool("test", "rules", tmp_path / "tests.json")
+
+
 def test_prometheus_accepts_configuration_and_rules() -> None:
     promtool("check", "config", DEPLOY / "prometheus" / "prometheus.yml")
 
