@@ -2,6 +2,8 @@
 # Clients on this machine connect to localhost:9092,localhost:9102,localhost:9112.
 # Containers in the same network connect to node1:19092,node2:19092,node3:19092.
 # The schema registry is at http://127.0.0.1:8081 (8091, 8101); for containers at http://node1:8081 (node2, node3).
+# For a link that logs you in to the console:  docker compose exec node1 kraft-ctl console
+# Commands that change nodes run in a container, too:  docker compose exec node1 kraft-ctl rebalance
 # For clients on other machines, set CHRONIK_ADVERTISED_HOST to the name of this machine.
 name: chronik
 
@@ -10,8 +12,6 @@ x-node: &node
   pull_policy: never  # node1 builds it for all
   restart: unless-stopped
   stop_grace_period: 30s
-  ulimits:
-    nofile: 1048576
 
 x-environment: &environment
   CHRONIK_CLUSTER_ENABLED: "true"

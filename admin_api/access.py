@@ -22,6 +22,7 @@ from admin_api.rules import Guarded, Rule
 from admin_api.view import ClusterView, Logins
 from broker.config import AdminConfig
 from broker.io import audit
+from broker.io.container import this_container
 from broker.node.parts.refused import Refused
 from chronik._base.address import canonical_host
 
@@ -104,6 +105,11 @@ def _operator_login(request: Request, config: AdminConfig, secured: bool | None,
 def _unknown(request: Request, config: AdminConfig, secured: bool | None, local: LocalToken | None) -> Refused:
     """The refusal of somebody who is neither an operator nor a user."""
     here = "run kraft-ctl on its machine, as its user or root" + (f" (curl: -H @{local.path})" if local is not None else "")
+    set_token = "set admin.token in chronik.toml"
+    container = this_container()
+    if container is not None:
+        here = f"run the command in its container: {container.enter} kraft-ctl ..."
+        set_token = "start it with CHRONIK_ADMIN_TOKEN and pass that with --token"
     if secured is None and not config.token and is_local(request):
         return Refused("no_leader", "this node is not ready, and cannot tell whether its cluster needs a token", f"see /health, or {here}")
     if secured and config.logins and config.tls is not None:
@@ -111,7 +117,7 @@ def _unknown(request: Request, config: AdminConfig, secured: bool | None, local:
     if not config.token:
         remote = "requests" if config.protect_reading else "changes"
         reason = "on a cluster with logins, ACLs or client certificates this needs" if secured else f"{remote} from other machines need"
-        return Refused("unauthorized", f"{reason} a token, and this node has none", f"set admin.token in chronik.toml, or {here}")
+        return Refused("unauthorized", f"{reason} a token, and this node has none", f"{set_token}, or {here}")
     given = _token(request)
     reason = "the token is wrong" if given and not given.startswith(PROOF) else "this needs a token"
     return Refused("unauthorized", reason, f"send admin.token of this node (--token, or the header Authorization: Bearer TOKEN), or {here}")

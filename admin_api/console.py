@@ -13,10 +13,11 @@ from starlette.types import Scope
 
 from admin_api.access import Caller, Gate
 from admin_api.answers import answer, error
-from admin_api.console_sessions import Sessions
+from admin_api.console_sessions import TICKET_LIFETIME_S, Sessions
 from admin_api.gateway import Gateway
 from admin_api.proxy import Proxy
-from admin_api.rules import OPEN, READ, needs
+from admin_api.rules import CHANGE, OPEN, READ, needs
+from broker.io.container import this_container
 from broker.node.parts.refused import Refused
 from chronik._base.address import canonical_host
 
@@ -27,6 +28,20 @@ class _Login(msgspec.Struct):
     user: str = ""
     password: str = ""
     token: str = ""
+    ticket: str = ""
+
+
+class _LoginNeeded(Refused):
+    """Its response tells the page which login to offer first. A cluster that is not secured seldom has users."""
+
+    def __init__(self, secured: bool) -> None:
+        hint = f"log in as a user of the cluster, with admin.token, or with the link that this prints: {_link_command()}"
+        super().__init__("unauthorized", "the console needs a login", hint)
+        self._secured = secured
+
+    def response(self) -> Response:
+        offer = {"command": _link_command(), "secured": self._secured}
+        return answer({"error": self.code, "message": str(self), "hint": self.hint, "login": offer}, 401)
 
 
 class _RecordsGate(Gate):
@@ -46,11 +61,21 @@ def console_routes(gate: Gate, gateway: Gateway) -> APIRouter:
     async def without_slash() -> Response:
         return RedirectResponse("console/")
 
+    @routes.post("/admin/console/link")
+    @needs(CHANGE)
+    async def link(request: Request) -> Response:
+        try:
+            return answer(await entrance.link(request))
+        except Refused as refused:
+            return error(_STATUS.get(refused.code, 503), refused.code, str(refused), refused.hint, gate.local.headers if gate.local else None)
+
     @routes.api_route("/console/{path:path}", methods=["GET", "POST"])
     @needs(OPEN)
     async def console(request: Request, path: str) -> Response:
         try:
             return await entrance.respond(request, path)
+        except _LoginNeeded as needed:
+            return needed.response()
         except Refused as refused:
             return error(_STATUS.get(refused.code, 503), refused.code, str(refused), refused.hint)
 
@@ -70,24 +95,39 @@ class _Entrance:
             return await self._proxy.forward(request, {})
         _check_own_page(request)
         if (request.method, path) == ("POST", "api/login"):
-            return _with_cookie(request, await self._sessions.open(request.scope, _authorization(await request.body())))
+            return _with_cookie(request, await self._log_in(request))
         secret = request.cookies.get(_cookie_name(request), "")
         if (request.method, path) == ("POST", "api/logout"):
             self._sessions.close(secret)
             return _with_cookie(request, "")
         return await self._proxy.forward(request, await self._handover(request, secret))
 
+    async def link(self, request: Request) -> dict[str, Any]:
+        """For `kraft-ctl console`. The ticket is in the fragment, which browsers send to no server, so previews and proxies do not use it up."""
+        caller = await self._gate.identify(request.scope)
+        if not caller.operator:
+            code = "forbidden" if caller.user else "unauthorized"
+            raise Refused(code, "only operators get a link", f"log in on the console's page, or run: {_link_command()}")
+        path = f"/console/#/login?ticket={self._sessions.issue_ticket()}"
+        return {"path": path, "valid_seconds": TICKET_LIFETIME_S, "tls": self._gate.config.tls is not None}
+
+    async def _log_in(self, request: Request) -> str:
+        login = _read_login(await request.body())
+        if login.ticket:
+            return self._sessions.redeem(login.ticket, _host(request))
+        return await self._sessions.open(request.scope, _authorization(login))
+
     async def _handover(self, request: Request, secret: str) -> dict[str, Any]:
         """`gateway.console.visit` reads it."""
         logged_in = await self._sessions.find(request.scope, secret)
         caller = logged_in or await self._gate.identify(request.scope)
         if not caller.user and not caller.operator:
-            if await self._gate.secured() is None:
+            secured = await self._gate.secured()
+            if secured is None:
                 raise Refused("no_leader", "this node is not ready", "see /health for what it waits for")
-            raise Refused("unauthorized", "the console needs a login", "log in as a user of the cluster, or with admin.token")
-        host = canonical_host(request.client.host) if request.client is not None else ""
+            raise _LoginNeeded(secured)
         return {
-            "caller": {"user": caller.user or "operator", "host": host, "unlimited": caller.operator},
+            "caller": {"user": caller.user or "operator", "host": _host(request), "unlimited": caller.operator},
             "logged_in": logged_in is not None,
             "read_only": self._gate.config.console == "read-only",
             "registry": bool(self._gate.config.registry_port),
@@ -102,11 +142,23 @@ def _check_own_page(request: Request) -> None:
         raise Refused("forbidden", "only the console's own page may send this request", "programs use the admin API or a Kafka client")
 
 
-def _authorization(body: bytes) -> bytes:
+def _host(request: Request) -> str:
+    return canonical_host(request.client.host) if request.client is not None else ""
+
+
+def _link_command() -> str:
+    container = this_container()
+    return "kraft-ctl console" if container is None else f"{container.enter} kraft-ctl console"
+
+
+def _read_login(body: bytes) -> _Login:
     try:
-        login = msgspec.json.decode(body, type=_Login)
+        return msgspec.json.decode(body, type=_Login)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as problem:
         raise Refused("invalid_request", f"the login is invalid: {problem}", 'send "user" and "password", or "token"') from None
+
+
+def _authorization(login: _Login) -> bytes:
     return b"Bearer " + login.token.encode() if login.token else b"Basic " + b64encode(f"{login.user}:{login.password}".encode())
 
 

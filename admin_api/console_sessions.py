@@ -15,12 +15,16 @@ from broker.node.parts.refused import Refused
 LIFETIME_S = 12 * 3600
 RECHECK_S = 10
 SESSIONS_MAX, SESSIONS_PER_USER_MAX = 1_000, 50
+TICKET_LIFETIME_S = 600
+TICKETS_MAX = 50
 
 
 @dataclass(slots=True)
 class _Session:
+    """`authorization` None: opened with an operator's ticket. An operator's rights last as long as the node's process."""
+
     caller: Caller
-    authorization: bytes = field(repr=False)
+    authorization: bytes | None = field(repr=False)
     started_s: float
     checked_s: float
 
@@ -31,10 +35,30 @@ class Sessions:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._sessions: dict[str, _Session] = {}
+        self._tickets: dict[str, float] = {}  # when each expires
 
     async def open(self, scope: Scope, authorization: bytes) -> str:
         """The secret of a new session. `authorization`: as in the header. Raises Refused."""
-        caller = await self._check(scope, authorization)
+        return self._add(await self._check(scope, authorization), authorization)
+
+    def issue_ticket(self) -> str:
+        """A secret that opens one session of an operator. Unlike a token, it is worthless in a browser's history."""
+        if len(self._tickets) >= TICKETS_MAX:
+            del self._tickets[next(iter(self._tickets))]
+        ticket = secrets.token_urlsafe(24)
+        self._tickets[ticket] = asyncio.get_running_loop().time() + TICKET_LIFETIME_S
+        return ticket
+
+    def redeem(self, ticket: str, host: str) -> str:
+        """The secret of a new session for the browser at `host`. Raises Refused."""
+        expires_s = self._tickets.pop(ticket, None)
+        if expires_s is None or asyncio.get_running_loop().time() >= expires_s:
+            reason = "this link was used already, has expired, or is for another node"
+            audit.write("ConsoleLogin", audit.REFUSED, "", host, login="link", reason=reason)
+            raise Refused("unauthorized", reason, "run `kraft-ctl console` again")
+        return self._add(Caller("", host, "link", operator=True), None)
+
+    def _add(self, caller: Caller, authorization: bytes | None) -> str:
         audit.write("ConsoleLogin", audit.OK, caller.user, caller.host, login=caller.login)
         own = [secret for secret, one in self._sessions.items() if one.caller.user == caller.user]
         if len(own) >= SESSIONS_PER_USER_MAX:
@@ -51,7 +75,7 @@ class Sessions:
         if session is None or now_s >= session.started_s + LIFETIME_S:
             self.close(secret)
             return None
-        if now_s >= session.checked_s + RECHECK_S:
+        if session.authorization is not None and now_s >= session.checked_s + RECHECK_S:
             try:
                 session.caller, session.checked_s = await self._check(scope, session.authorization), now_s
             except Refused as refused:

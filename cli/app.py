@@ -206,13 +206,20 @@ def dev(
     restore_from: RestoreFlag = None,
     restore_at: RestoreAtFlag = None,
     allow_partial: PartialFlag = False,
-    host: Annotated[str, typer.Option("--host", help="Address that Kafka, registry and REST proxy bind. 0.0.0.0 opens them to all.")] = "127.0.0.1",
+    host: Annotated[
+        str | None,
+        typer.Option(
+            "--host",
+            help="Address that Kafka, registry and REST proxy bind. 0.0.0.0 opens them to all.",
+            show_default="127.0.0.1; in the image 0.0.0.0",
+        ),
+    ] = None,
     advertised_host: Annotated[str | None, typer.Option("--advertised-host", help="Host for clients; unset: the address that they used.")] = None,
 ) -> None:
     """Run a cluster as local processes, by default on loopback. Ctrl-C stops it."""
     from cli.config import load
     from cli.dev import DevOptions, run
-    from cli.hosts import read_hosts
+    from cli.hosts import hosts_of_dev
 
     settings = _pairs(kafka_setting, "--kafka-setting")
     _warn(load({}, {}, None, settings))
@@ -232,7 +239,7 @@ def dev(
                 restore_from=restore_from,
                 restore_at=restore_at,
                 allow_partial=allow_partial,
-                hosts=read_hosts(host, advertised_host, ("--host", "--advertised-host")),
+                hosts=hosts_of_dev(host, advertised_host),
             )
         )
     )

@@ -11,13 +11,15 @@ import json
 import os
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import BinaryIO
 
 import chronik
+from broker.io.container import this_container
+from broker.io.machine import lack_of_memory, memory_bytes
 from chronik import _processes as processes
 from cli.config import ConfigError
 from cli.config.keys import KEYS
@@ -37,6 +39,9 @@ RESTART_SECONDS, RESTART_SECONDS_MAX, HEALTHY_SECONDS = 1.0, 30.0, 60.0
 OPEN_PORTS = (
     "warning: Kafka, schema registry and REST proxy are open on {host}. Unless you have set up logins and ACLs, whoever reaches them can read, write "
     "and delete all topics and schemas, and change settings and users. The admin API, the console and Raft stay on 127.0.0.1."
+)
+OPEN_IN_CONTAINER = (
+    "warning: unless you have set up logins and ACLs, other containers and whoever reaches the published ports can read, write and delete all topics."
 )
 
 
@@ -398,10 +403,27 @@ class DevCluster:
         self._print(f"log: {shown(node.plan.log_path)}")
         return code if code > 0 else Exit.UNEXPECTED
 
+    def _notes(self) -> Iterator[str]:
+        """Who can reach the nodes, and what they lack."""
+        hosts = self._options.hosts
+        container = this_container()
+        if container is not None and hosts.admin != HOST:
+            ports = [*(plan.kafka_port for plan in self._plans), self._plans[0].admin_port]
+            yield "Clients on the host need these ports: docker run " + " ".join(f"-p {HOST}:{port}:{port}" for port in ports)
+            yield f"For a link that logs you in to the console, run: {container.enter} kraft-ctl console"
+            yield OPEN_IN_CONTAINER
+        elif hosts.is_open:
+            yield OPEN_PORTS.format(host=hosts.bound)
+        elif container is not None:
+            yield "Published ports do not reach the nodes, which listen on loopback. To open them to the container's network, add --host 0.0.0.0"
+        lack = lack_of_memory(memory_bytes(), len(self._plans))
+        if lack:
+            yield f"warning: {lack}"
+
     def _show_ready(self, seconds: float) -> None:
         servers = ",".join(plan.kafka_address for plan in self._plans)
-        if self._options.hosts.is_open:
-            self._print(OPEN_PORTS.format(host=self._options.hosts.bound))
+        for note in self._notes():
+            self._print(note)
         if self._options.output_format == "json":
             result = {"bootstrap_servers": servers, "nodes": [node.plan.describe(node.pid) for node in self.nodes]}
             print(json.dumps(result, separators=(",", ":")), flush=True)

@@ -1,17 +1,19 @@
 """The address at which the nodes of `dev` and `chronik.testing` serve applications: Kafka, schema registry and REST proxy.
 
-Their admin and Raft ports always stay on loopback.
+Their Raft ports stay on loopback. So do their admin ports, except in a container, whose user decides by publishing them.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from broker.io.container import this_container
 from chronik._base.address import is_loopback, is_wildcard, join_address
 from chronik._kafka.client.values.address import read_address
 from cli.config import ConfigError
 
 LOOPBACK = "127.0.0.1"
+ALL_ADDRESSES = "0.0.0.0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +22,7 @@ class Hosts:
 
     bound: str = LOOPBACK
     advertised: str = ""
+    admin: str = LOOPBACK
 
     @property
     def local(self) -> str:
@@ -36,7 +39,7 @@ class Hosts:
 
     def node_keys(self) -> dict[str, str]:
         """The keys of a node's configuration."""
-        keys = {"kafka_host": self.bound, "services_host": self.bound, "admin_host": LOOPBACK}
+        keys = {"kafka_host": self.bound, "services_host": self.bound, "admin_host": self.admin}
         if self.advertised:
             keys["advertised_host"] = self.advertised
         return keys
@@ -52,6 +55,16 @@ def read_hosts(bound: str, advertised: str | None, names: tuple[str, str]) -> Ho
     if is_wildcard(advertised):
         raise ConfigError([f"{advertised_name} is {advertised}, which names no machine; write the host that clients connect to"])
     return Hosts(bound, advertised)
+
+
+def hosts_of_dev(bound: str | None, advertised: str | None) -> Hosts:
+    """From the flags of `dev`. Published ports do not reach a container's loopback. On the host's network and in a pod, nothing is opened unasked."""
+    container = this_container()
+    has_own_network = container is not None and container.own is not None
+    if bound is None:
+        bound = ALL_ADDRESSES if has_own_network else LOOPBACK
+    hosts = read_hosts(bound, advertised, ("--host", "--advertised-host"))
+    return replace(hosts, admin=hosts.bound) if has_own_network and is_wildcard(hosts.bound) else hosts
 
 
 def _read_host(text: str, name: str) -> str:

@@ -18,7 +18,8 @@ from typing import Any, NoReturn
 
 from broker.config import NodeConfig
 from broker.io import allocator, audit, interpreter
-from broker.io.machine import memory_budget_bytes
+from broker.io.container import this_container
+from broker.io.machine import lack_of_memory, memory_budget_bytes, memory_bytes
 from broker.settings import int_setting
 from broker.settings.live import static_settings
 from broker.version import how_to_run_compiled, is_interpreted_by_choice, running
@@ -53,7 +54,10 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
         interpreter.switch_threads_after()
         follows = _follow_parent()
         check_system(config)
-        _log_hot_modules(is_server=not follows and run_node is None)
+        is_server = not follows and run_node is None
+        _log_hot_modules(is_server)
+        if is_server:
+            _log_surroundings(config)
         file_modes.restrict_new_files()
         check_not_kafkas(config.data_dir)
         check_no_restore(config.data_dir)
@@ -94,6 +98,22 @@ def _log_hot_modules(is_server: bool) -> None:
         log.warning("Hot modules run interpreted, so small requests need about twice the CPU time. To compile them: %s", how_to_run_compiled())
     else:
         log.info("Hot modules run %s", running())
+
+
+def _log_surroundings(config: NodeConfig) -> None:
+    """Warn of too little memory, and tell the user of a container how to get in. The log never holds a secret."""
+    log = logs.logger(logs.SERVER)
+    lack = lack_of_memory(memory_bytes())
+    if lack:
+        log.warning("%s", lack)
+    container = this_container()
+    if container is None:
+        return
+    if config.admin.console != "off":
+        log.info("For a link that logs you in to the console, run: %s kraft-ctl console", container.enter)
+    if container.own is not None and not config.seeds and not config.open_listeners[0].advertised_host:
+        text = "Clients on the host are sent to %s, and other containers to %s. To change that, set CHRONIK_ADVERTISED_HOST"
+        log.info(text, container.host_for_the_host, container.own.ip)
 
 
 def _remember_setup(config: NodeConfig) -> Callable[[], None]:

@@ -31,7 +31,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd 
  && install -d -o chronik -g chronik /var/lib/chronik /var/lib/chronik/data /etc/chronik \
  && /opt/chronik-image/install.sh
 COPY --from=build /opt/chronik /opt/chronik
-ENV PATH=/opt/chronik/bin:$PATH:/opt/kafka/bin PYTHONUNBUFFERED=1
+ENV PATH=/opt/chronik/bin:$PATH:/opt/kafka/bin PYTHONUNBUFFERED=1 CHRONIK_IN_IMAGE=1
 USER 10001
 WORKDIR /var/lib/chronik
 VOLUME /var/lib/chronik

@@ -10,13 +10,16 @@ MIB = 1024 * 1024
 BUDGET_SHARE = 4
 """The memory budget is a quarter of the memory. The rest is for the interpreter, its objects and malloc."""
 BUDGET_BYTES_MIN = 256 * MIB
+NODE_BYTES_MIN = 512_000_000
+"""With less, the interpreter and a full budget do not fit."""
 
 DESCRIPTORS_RESERVED_SHARE = 4
 DESCRIPTORS_RESERVED_MIN = 256
 PEER_CONNECTIONS_MIN, PEER_CONNECTIONS_MAX = 128, 2048
 
 
-def _text(path: Path) -> str:
+def text_of(path: Path) -> str:
+    """The content of a file of the kernel; "" if this system lacks it."""
     try:
         return path.read_text().strip()
     except OSError:
@@ -27,7 +30,7 @@ def _cgroups(root: Path, controller: str) -> list[Path]:
     """Directories of this process's cgroup and of those above it, in both versions. A container's limit is at the top, a systemd unit's below."""
     top = root / "sys/fs/cgroup"
     found = [top, top / controller]
-    for line in _text(root / "proc/self/cgroup").splitlines():
+    for line in text_of(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
         if not controllers or controller in controllers.split(","):
             own = Path(name.lstrip("/"))
@@ -37,15 +40,24 @@ def _cgroups(root: Path, controller: str) -> list[Path]:
 
 def memory_bytes(root: Path = Path("/")) -> int:
     """Memory of the machine, or the limit of a cgroup if that is lower."""
-    limits = (_text(group / name) for group in _cgroups(root, "memory") for name in ("memory.max", "memory.limit_in_bytes"))
+    limits = (text_of(group / name) for group in _cgroups(root, "memory") for name in ("memory.max", "memory.limit_in_bytes"))
     return min([system.physical_memory_bytes(), *(int(text) for text in limits if text.isdecimal())])  # not "max"
+
+
+def lack_of_memory(memory: int, nodes: int = 1) -> str:
+    """Why `memory` bytes are too few for the nodes that share them, as "what; what to do"; "" if they are enough."""
+    if memory >= nodes * NODE_BYTES_MIN:
+        return ""
+    victim = "the node" if nodes == 1 else f"one of the {nodes} nodes"
+    advice = f"give the container or machine at least {nodes * NODE_BYTES_MIN // 1_000_000} MB"
+    return f"the memory is only {memory // MIB} MiB, so the kernel may kill {victim} under load; {advice}"
 
 
 def cores(root: Path = Path("/")) -> int:
     """Processor cores that this process may use, or the limit of a cgroup if that is lower; at least 1."""
     found = system.usable_cores()
     for group in _cgroups(root, "cpu"):
-        quota, period = _text(group / "cpu.max").split() or (_text(group / "cpu.cfs_quota_us"), _text(group / "cpu.cfs_period_us"))
+        quota, period = text_of(group / "cpu.max").split() or (text_of(group / "cpu.cfs_quota_us"), text_of(group / "cpu.cfs_period_us"))
         if quota.isdecimal():  # not "max" or -1
             found = min(found, int(quota) // int(period))
     return max(1, found)

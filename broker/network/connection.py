@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from broker.config import PLAIN_LISTENER, ListenerConfig
+from broker.io.container import this_container
 from broker.memory import MemoryAccount, MemoryBudget
 from broker.network import blocked_by
 from broker.network.deadlines import Deadlines, is_abandoned
@@ -29,6 +30,7 @@ from broker.network.stats import NetworkStats
 from broker.network.turns import AROUND_NS, TURN_SHARE_NS, CpuMeter, Share, Turns
 from broker.security.acls import Rights
 from broker.security.session import Session
+from chronik._base.address import is_wildcard
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
@@ -157,7 +159,8 @@ class Connection(asyncio.BufferedProtocol):
         local = transport.get_extra_info("sockname")
         if isinstance(peer, tuple) and isinstance(local, tuple):
             self.peer = f"{peer[0]}:{peer[1]}"
-            self.local_host, self.local_port = self.local_host or local[0], local[1]  # with TLS, the client may have sent a name
+            self.local_host = self.local_host or _host_for(peer[0], local[0], self.via)  # with TLS, the client may have sent a name
+            self.local_port = local[1]
         socket = transport.get_extra_info("socket")
         if not self._listener.register(self, socket.fileno() if socket is not None else -1):
             self.blocked |= blocked_by.CLOSING
@@ -592,3 +595,9 @@ class Connection(asyncio.BufferedProtocol):
         elif deadlines.idle_ms(now_ms, bool(self.slots or self.blocked & (blocked_by.QUOTA | blocked_by.TURN))) >= idle_ms >= 0:
             listener.stats.connections_closed_idle += 1
             self.close()
+
+
+def _host_for(peer: str, local: str, via: ListenerConfig) -> str:
+    """The host by which a client reaches this machine again."""
+    container = this_container()
+    return container.host_for(peer, local) if container is not None and is_wildcard(via.host) else local

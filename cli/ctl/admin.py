@@ -14,6 +14,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, NamedTuple
 
 from admin_api import local_token
+from chronik._base.address import join_address
 from chronik._kafka.client.values.secret import read_token
 from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
@@ -72,6 +73,17 @@ class Admin:
             self._token = token and read_token(token)
         if self._token and max(self._token) > "\xff":
             raise usage("the token has a character that HTTP cannot carry, such as a typographic quote; copy it again")
+
+    @property
+    def url(self) -> str:
+        """Of the node that has responded last."""
+        node = self._nodes[0]
+        return f"{'https' if self._tls else 'http'}://{join_address(*node)}{self._paths.get(node, '')}"
+
+    @property
+    def host(self) -> str:
+        """Of the node that has responded last."""
+        return self._nodes[0][0]
 
     def for_node(self, member: Mapping[str, Any]) -> Admin:
         """A client that asks only one node. `member`: its element of /admin/cluster/members."""

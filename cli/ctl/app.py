@@ -16,6 +16,7 @@ from cli.ctl import (
     bench,
     cluster,
     config,
+    console,
     context,
     data,
     diagnostics,
@@ -44,7 +45,7 @@ from cli.output import discard_output
 
 NAMES = ("kraft-ctl", "chronikctl")
 SECTIONS = {
-    "Everyday": "topic produce consume group lag schema config context",
+    "Everyday": "topic produce consume group lag schema config context console",
     "Health": "status health doctor top nodes partitions replication-status wait-sync",
     "Access": "user acl token quota",
     "Backup and migration": "backup remote mirror",
@@ -144,6 +145,7 @@ lag.add_to(app)
 latency.add_to(app)
 top.add_to(app)
 doctor.add_to(app)
+console.add_to(app)
 membership.add_to(app)
 moves.add_to(app)
 node.add_to(app)

@@ -32,11 +32,10 @@ def doctor(
 ) -> Answer:
     """Find what is wrong, and how to repair it.
 
-    Checks configuration, names, ports, clock, disk and limits. Run it on the machine of a node: elsewhere it can check only the connections. Exit
-    code 1 if there is a problem.
+    Checks configuration, names, ports, clock, disk, memory and limits. Run it on the machine of a node: elsewhere it can check only the connections.
+    Exit code 1 if there is a problem.
     """
-    from cli.ctl.doctor_addresses import check_advertised
-    from cli.ctl.machine import check_clock, check_data_directory, check_open_files, runs_here
+    from cli.ctl.machine import runs_here
 
     findings = [*_configuration(config)]
     admin = session.admin()
@@ -48,17 +47,14 @@ def doctor(
         findings += _without_node(config, str(error))
     else:
         findings += _health(admin.ask("/health").data)
-        findings += _names_and_ports(members)
-        findings += check_advertised(info, members, session.access, session.timeout_s)
+        is_here = runs_here(info)
+        findings += _addresses(session, info, members, is_here)
+        findings += _memory(info, members)
         findings += _versions(members)
         findings += _replicas(admin.get("/admin/cluster/partitions"), members)
         findings += [Finding("security", WARNING, *text.partition("; ")[::2]) for text in info.get("security_warnings", ())]
         findings += _flushes(admin.metrics())
-        if runs_here(info):
-            findings += [check_data_directory(info["paths"]["data"]), check_open_files(info["pid"]), check_clock(), _speed(info)]
-        else:
-            elsewhere = f"node {info['node_id']} runs on another machine or as another user: its clock, disk and limits were not checked"
-            findings.append(Finding("machine", WARNING, elsewhere, "run kraft-ctl doctor there, as its user or root"))
+        findings += _machine(info, is_here)
     findings.sort(key=lambda one: (PROBLEM, WARNING, OK).index(one.level))
     problems = sum(one.level == PROBLEM for one in findings)
     text = [line for one in findings for line in _lines(one)]
@@ -71,6 +67,55 @@ def _lines(finding: Finding) -> Iterator[str]:
     yield f"{MARKS[finding.level]:<8} {finding.check:<14} {finding.text}"
     if finding.remedy:
         yield f"{'':<8} {'':<14} → {finding.remedy}"
+
+
+def _addresses(session: Session, info: Mapping[str, Any], members: Sequence[Mapping[str, Any]], is_here: bool) -> Iterator[Finding]:
+    """Raft and admin ports of containers are for their neighbours, so they are checked only in a node's container."""
+    from cli.ctl.doctor_addresses import check_advertised
+    from cli.ctl.doctor_containers import check_listener, position_of
+
+    if not info.get("container"):
+        yield from _names_and_ports(members)
+        yield from check_advertised(info, members, session.access, session.timeout_s)
+        return
+    if is_here:
+        yield from _names_and_ports([{**one, "kafka_port": None} for one in members])
+    host = session.admin().host
+    yield from check_listener(position_of(host, is_here), host, info, members, session.access, session.timeout_s)
+
+
+def _memory(info: Mapping[str, Any], members: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    """Several nodes in one container, as those of `dev`, share its limit. Nodes before 0.4.0 report none."""
+    from broker.config import WORKER_STRIDE
+    from broker.io.machine import lack_of_memory
+    from chronik._base.address import host_of, is_loopback
+    from cli.sizes import size_text
+
+    limit = info.get("machine", {}).get("memory_limit_bytes")
+    if limit is None:
+        return
+    is_shared = info.get("container") and all(is_loopback(host_of(one["addr"])) for one in members)
+    nodes = {one["node_id"] % WORKER_STRIDE for one in members}
+    lack = lack_of_memory(limit, len(nodes) if is_shared else 1)
+    if lack:
+        text, _, remedy = lack.partition("; ")
+        yield Finding("memory", PROBLEM, f"node {info['node_id']}: {text}", remedy)
+    else:
+        yield Finding("memory", OK, f"node {info['node_id']} may use {size_text(limit)}", "")
+
+
+def _machine(info: Mapping[str, Any], is_here: bool) -> list[Finding]:
+    from cli.ctl.machine import check_clock, check_data_directory, check_open_files
+
+    if is_here:
+        return [check_data_directory(info["paths"]["data"]), check_open_files(info["pid"]), check_clock(), _speed(info)]
+    if info.get("container"):
+        place = "in a container"
+        remedy = f"run {info['container']['exec']} kraft-ctl doctor"
+    else:
+        place = "on another machine or as another user"
+        remedy = "run kraft-ctl doctor there, as its user or root"
+    return [Finding("machine", WARNING, f"node {info['node_id']} runs {place}: its clock, disk and limits were not checked", remedy)]
 
 
 def _configuration(flag: Path | None) -> Iterator[Finding]:
@@ -93,7 +138,8 @@ def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
     from cli.config import ConfigError, find_file, load, node_config
     from cli.ctl.machine import check_clock, check_connection, check_data_directory, check_ports_of_stopped_node
 
-    yield Finding("node", PROBLEM, why, "on the machine of a node: systemctl status chronik; journalctl -u chronik -n 50")
+    logs = "on the machine of a node: systemctl status chronik; journalctl -u chronik -n 50. For a container: docker ps -a; docker logs CONTAINER"
+    yield Finding("node", PROBLEM, why, logs)
     try:
         path = find_file(str(config) if config is not None else None, os.environ)
         if path is None:

@@ -23,7 +23,7 @@ from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 CHECK = "advertised"
 CONNECTIONS_MAX = 16
 _BROKER_RESOURCE = 4
-_REMEDY = "set advertised_host (and advertised_port) in its chronik.toml to an address at which clients reach this node and no other"
+REMEDY = "set advertised_host (and advertised_port) in its chronik.toml to an address at which clients reach this node and no other"
 
 Json = Mapping[str, Any]
 
@@ -35,7 +35,7 @@ class Place(NamedTuple):
     port: int
     node_id: int
 
-    def finding(self, level: str, text: str, remedy: str = _REMEDY) -> Finding:
+    def finding(self, level: str, text: str, remedy: str = REMEDY) -> Finding:
         return Finding(CHECK, level, f"node {self.node_id} is advertised at {join_address(self.host, self.port)}, {text}", remedy)
 
 
@@ -49,6 +49,11 @@ class Visit(NamedTuple):
 def check_advertised(info: Json, members: Sequence[Json], access_of: Callable[[], Access], timeout_s: float) -> Iterator[Finding]:
     """`info`, `members`: from the admin API. Nodes that are down or serve no clients are left to the other checks."""
     yield from _meaningless_hosts(members)
+    yield from check_brokers(info, members, access_of, timeout_s)
+
+
+def check_brokers(info: Json, members: Sequence[Json], access_of: Callable[[], Access], timeout_s: float) -> Iterator[Finding]:
+    """The same, if a loopback address is right for the clients on this machine."""
     running = [one for one in members if one.get("kafka_port") and one["reachable"] and one.get("health") != "unhealthy"]
     places = {Place(one.get("advertised_host") or _default_host(info, one), one["kafka_port"], one["node_id"]) for one in running}
     yield from _shared(places | {place for one in running for place in _listeners(info, one)})

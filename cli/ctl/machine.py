@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
+from broker.io.container import this_container
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.sizes import size_text
 from wal import system
@@ -30,7 +31,9 @@ _NOT_SYNCHRONIZED = 5
 
 
 def runs_here(info: Mapping[str, Any]) -> bool:
-    """Whether the node with this /admin/node/info runs on this machine."""
+    """Whether the node with this /admin/node/info runs on this machine. Containers have the same process ids and paths, but other names."""
+    if info.get("container") and info["container"]["name"] != socket.gethostname():
+        return False
     try:
         command = " ".join(psutil.Process(info["pid"]).cmdline())
     except psutil.Error:
@@ -119,7 +122,8 @@ def check_open_files(pid: int) -> Finding:
     limit = line.split()[3]
     if limit != "unlimited" and int(limit) < OPEN_FILES_MIN:
         text = f"the node may open only {limit} files and connections"
-        return Finding("limits", WARNING, text, "set LimitNOFILE=1048576 in its systemd unit, or ulimit -n, and restart it")
+        setting = "LimitNOFILE=1048576 in its systemd unit, or ulimit -n" if this_container() is None else "the container's ulimit nofile to 65536"
+        return Finding("limits", WARNING, text, f"set {setting}, and restart it")
     return Finding("limits", OK, f"the node may open {limit} files and connections", "")
 
 

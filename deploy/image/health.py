@@ -11,7 +11,7 @@ from pathlib import Path
 
 def is_for_a_node(variables: Iterable[str], processes: Path) -> bool:
     """Whether the container has the variables of a node, or runs one."""
-    if any(re.fullmatch(r"CHRONIK_\w+|KAFKA_\w*LISTENERS", name) for name in variables):
+    if any(re.fullmatch(r"CHRONIK_(?!IN_IMAGE$)\w+|KAFKA_\w*LISTENERS", name) for name in variables):
         return True
     for file in processes.glob("[0-9]*/cmdline"):
         with suppress(OSError):  # the process has ended

@@ -540,6 +540,21 @@ def test_the_login_appears_if_only_some_requests_need_it(console):
     expect(console.button("Log in")).to_be_visible()
 
 
+def test_a_link_logs_in_a_browser_on_another_machine_once(console, cluster):
+    console.page.set_extra_http_headers({"x-forwarded-for": "192.0.2.1"})
+    console.open("topics")
+    console.sees("kraft-ctl console")
+    expect(console.page.get_by_label("Password")).to_have_count(0)
+    console.photograph("login-by-link")
+    link = ctl(cluster, "console", admin=console.url).split()[0]
+    console.page.goto(link)
+    expect(console.page).to_have_url(f"{console.url}/console/#/")
+    console.open("topics")
+    console.sees("orders")
+    console.page.goto(link)
+    console.sees("link was used already")
+
+
 def test_the_gateway_starts_at_first_use_and_after_a_crash(console, cluster):
     def gateways(node):
         return [child for child in psutil.Process(cluster.nodes[node].pid).children() if "gateway" in child.cmdline()]

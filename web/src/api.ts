@@ -8,11 +8,15 @@ export const REFRESH_MS = 5000;
 export const CHANGED = "chronik-changed";
 export const LOGGED_OUT = "chronik-logged-out";
 
+/** `command` prints a link that logs an operator in. */
+export type LoginOffer = { command: string; secured: boolean };
+
 export class ApiError extends Error {
   constructor(
     readonly status: number,
     message: string,
     readonly hint = "",
+    readonly login?: LoginOffer,
   ) {
     super(message);
   }
@@ -35,8 +39,8 @@ export async function request<T>(url: string, body?: object): Promise<T> {
   const content = parseExact(await response.text());
   if (response.ok) return content as T;
   if (response.status === 401 && url !== apiUrl("session")) dispatchEvent(new Event(LOGGED_OUT));
-  const { message, hint } = content as { message: string; hint?: string };
-  throw new ApiError(response.status, message, hint);
+  const { message, hint, login } = content as { message: string; hint?: string; login?: LoginOffer };
+  throw new ApiError(response.status, message, hint, login);
 }
 
 export async function change<T>(path: string, body: object): Promise<T> {

@@ -17,7 +17,7 @@ import { BrokerSettings } from "./views/brokers";
 import { Bucket } from "./views/bucket";
 import { Group } from "./views/group";
 import { Groups } from "./views/groups";
-import { Login } from "./views/login";
+import { Login, LoginByLink } from "./views/login";
 import { Mirrors } from "./views/mirrors";
 import { Overview } from "./views/overview";
 import { Raft } from "./views/raft";
@@ -69,7 +69,9 @@ function App() {
     addEventListener(LOGGED_OUT, () => setRefused(true));
     addEventListener(CHANGED, () => setRefused(false));
   }, []);
-  if (refused || session.error?.status === 401) return <Login />;
+  const { path, query } = useRoute();
+  if (path[0] === "login") return <LoginByLink key={query.ticket} ticket={query.ticket ?? ""} />;
+  if (refused || session.error?.status === 401) return <Login offer={session.error?.login} />;
   if (!session.data)
     return (
       <main>

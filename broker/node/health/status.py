@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import socket
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,6 +12,9 @@ from typing import Any
 
 import msgspec
 
+from broker.config import ListenerConfig
+from broker.io.container import this_container
+from broker.io.machine import memory_bytes
 from broker.metadata.levels import FEATURE_LEVEL, is_finalized
 from broker.metadata.operations.acls import acls_are_enforced
 from broker.metrics import Family
@@ -191,7 +195,6 @@ class NodeView:
 
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member
-        first = config.open_listeners[0]
         disk = self._health.disk
         groups = list(member.driver.groups.values()) if member is not None else []
         led = sum(group.core.role == Role.LEADER for group in groups)
@@ -214,12 +217,13 @@ class NodeView:
                 "raft": join_address(config.raft_host, config.raft_port) if config.cluster_enabled else None,
                 "admin": join_address(config.admin_host, config.admin_port),
             },
-            "security_protocol": security_protocol(first, required_mechanisms(first, base.settings, base.image().broker_configs, base.node_id)),
+            "security_protocol": self._protocol(config.open_listeners[0]),
             "acls": acls_are_enforced(base.image(), config.kafka),
             "security_warnings": [one.why_closed for one in config.listeners if one.closed] + open_ports(config, base.settings, base.image()),
             "paths": {"data": str(config.data_dir), "wal": str(config.storage.wal_dir), "snapshots": str(config.storage.snapshot_dir)},
             "disk": {"total_bytes": disk.total_bytes, "free_bytes": disk.free_bytes, "full": base.store.disk_full},
             "machine": _machine(),
+            "container": self._container(),
             "resources": {
                 "memory_bytes": resident_bytes(),
                 "cpu_seconds": round(time.process_time(), 2),
@@ -228,6 +232,17 @@ class NodeView:
             },
             "groups": {"total": len(groups), "led": led},
         }
+
+    def _protocol(self, listener: ListenerConfig) -> str:
+        base = self._base
+        return security_protocol(listener, required_mechanisms(listener, base.settings, base.image().broker_configs, base.node_id))
+
+    def _container(self) -> Json | None:
+        container = this_container()
+        if container is None:
+            return None
+        protocols = {one.name: self._protocol(one) for one in self._base.config.open_listeners}
+        return {"name": socket.gethostname(), "exec": container.enter, "host": container.host_for_the_host, "protocols": protocols}
 
     def load(self) -> Json:
         apis = self._base.stats.apis.values()
@@ -259,6 +274,7 @@ def _machine() -> dict[str, Any]:
         "python": sys.version.partition(" ")[0],
         "cpus": os.cpu_count(),
         "memory_bytes": system.physical_memory_bytes(),
+        "memory_limit_bytes": memory_bytes(),
         "load": [round(one, 2) for one in system.load_average()],
         "open_files_max": system.descriptor_limit(),
     }

@@ -7,6 +7,7 @@ from fastapi import FastAPI
 from fastapi.responses import JSONResponse
 from starlette.testclient import TestClient
 
+from admin_api import console_sessions
 from admin_api.access import Gate
 from admin_api.console import console_routes
 from broker.config import AdminConfig
@@ -44,3 +45,53 @@ def test_an_admin_port_without_authentication_opens_only_an_open_cluster(secured
     assert http.get("/console/api/topics").status_code == status
     http.post("/console/api/login", json={"user": "ann", "password": "secret"})
     assert http.get("/console/api/topics").json()["unlimited"] is (secured is False)
+
+
+@pytest.fixture
+def entrance(monkeypatch):
+    """Makes a browser on another machine, for a secured node whose user `ann` has all rights by ACLs."""
+    monkeypatch.setattr("admin_api.proxy.Proxy.forward", AsyncMock(side_effect=lambda _, handover: JSONResponse(handover["caller"])))
+    monkeypatch.setattr(console_sessions, "RECHECK_S", 0)
+
+    def make(**keys):
+        users = AsyncMock(**{"log_in.return_value": "ann"})
+        app = FastAPI()
+        app.include_router(console_routes(Gate(AdminConfig(token="secret", **keys), AsyncMock(return_value=True), lambda: users), None))
+        return TestClient(app, headers={"Chronik-Console": "1"})
+
+    return make
+
+
+def new_ticket(http):
+    return http.post("/admin/console/link", headers={"Authorization": "Bearer secret"}).json()["path"].rpartition("=")[2]
+
+
+def redeem(http, ticket):
+    return http.post("/console/api/login", json={"ticket": ticket}).status_code
+
+
+@pytest.mark.parametrize("authentication", [True, False])
+def test_only_operators_get_a_link(entrance, authentication):
+    http = entrance(authentication=authentication)
+    assert http.post("/admin/console/link").status_code == 401
+    assert http.post("/admin/console/link", auth=("ann", "password")).status_code == 403
+    assert http.get("/console/api/topics").json()["login"] == {"command": "kraft-ctl console", "secured": True}
+
+
+def test_a_link_opens_one_session_of_an_operator(entrance):
+    http = entrance()
+    ticket = new_ticket(http)
+    assert (redeem(http, ticket[:-1]), redeem(entrance(), ticket)) == (401, 401)
+    assert http.post("/admin/console/link", headers={"Authorization": f"Bearer {ticket}"}).status_code == 401
+    assert (redeem(http, ticket), redeem(http, ticket)) == (200, 401)
+    assert http.get("/console/api/topics").json()["unlimited"] is True
+    http.post("/console/api/logout")
+    assert http.get("/console/api/topics").status_code == 401
+
+
+def test_links_expire_and_only_the_newest_are_kept(entrance, monkeypatch):
+    http = entrance()
+    monkeypatch.setattr(console_sessions, "TICKETS_MAX", 2)
+    assert [redeem(http, ticket) for ticket in [new_ticket(http) for _ in range(3)]] == [401, 200, 200]
+    monkeypatch.setattr(console_sessions, "TICKET_LIFETIME_S", 0)
+    assert redeem(http, new_ticket(http)) == 401

@@ -19,6 +19,7 @@ import pytest
 import yaml
 
 from broker.config import NodeConfig
+from broker.io.container import VARIABLE
 from chronik._packages import PACKAGES
 from cli.config import load, node_config
 from cli.standins.main import COMMANDS
@@ -77,6 +78,9 @@ class TestCompose:
         advertised = [(one.advertised_host, one.advertised_port or one.port) for one in node.open_listeners]
         assert advertised == [("localhost", node.kafka_port), (service, 19092)]
 
+    def test_compose_asks_for_no_limit_that_an_engine_may_refuse(self) -> None:
+        assert [name for name, service in SERVICES.items() if "ulimits" in service] == []
+
     def test_published_ports_are_distinct(self) -> None:
         published = [port.split(":")[-2] for service in SERVICES.values() for port in service["ports"]]
         assert len(published) == len(set(published)) == 9
@@ -127,6 +131,10 @@ class TestImage:
         assert {"chronik", *PACKAGES, "setup.py", "pyproject.toml"} <= set(self.copied())
         assert project["project"]["readme"] in set(self.copied())
 
+    def test_the_image_tells_the_node_that_it_runs_there(self) -> None:
+        assert re.search(rf"^ENV .* {VARIABLE}=1", DOCKERFILE, re.MULTILINE)
+        assert load({}, {VARIABLE: "1"}, None).warnings == []
+
     def test_the_image_starts_an_existing_program(self) -> None:
         (entry,) = re.findall(r'^ENTRYPOINT \["/opt/chronik-image/(.+)"\]$', DOCKERFILE, re.MULTILINE)
         assert os.access(IMAGE / entry, os.X_OK)
@@ -156,7 +164,13 @@ class TestImage:
 
     @pytest.mark.parametrize(
         ("command", "variable", "expected"),
-        [("sleep\0infinity", "KAFKA_BROKER_ID", False), ("sleep\0infinity", "KAFKA_CFG_LISTENERS", True), ("python\0chronik-server", "A", True)],
+        [
+            ("sleep\0infinity", "KAFKA_BROKER_ID", False),
+            ("sleep\0infinity", VARIABLE, False),
+            ("sleep\0infinity", "CHRONIK_NODE_ID", True),
+            ("sleep\0infinity", "KAFKA_CFG_LISTENERS", True),
+            ("python\0chronik-server", "A", True),
+        ],
     )
     def test_only_a_container_for_tools_is_healthy_without_a_node(self, command: str, variable: str, expected: bool, tmp_path: Path) -> None:
         (tmp_path / "1").mkdir()

@@ -1,11 +1,16 @@
-import { useState } from "preact/hooks";
-import { change } from "../api";
+import { useEffect, useState } from "preact/hooks";
+import { type ApiError, asApiError, change, type LoginOffer } from "../api";
+import { link } from "../router";
 import { Form, Input } from "../ui/forms";
 import { Brand } from "../ui/sidebar";
-import { Notice } from "../ui/states";
+import { Failure, Notice } from "../ui/states";
 
-export function Login() {
-  const [byToken, setByToken] = useState(false);
+type Way = "link" | "password" | "token";
+
+export function Login({ offer }: { offer?: LoginOffer }) {
+  const [chosen, choose] = useState<Way>();
+  const way = chosen ?? (offer && !offer.secured ? "link" : "password");
+  const ways: Way[] = ["password", "token", "link"];
   return (
     <main class="login">
       <Brand />
@@ -16,26 +21,54 @@ export function Login() {
             Others on the network can read what you type.
           </Notice>
         )}
-        <Form key={byToken} submit="Log in" run={(values) => change("login", values)}>
-          {byToken ? (
-            <Input
-              label="Token"
-              name="token"
-              type="password"
-              required
-              hint="admin.token, or the token in admin.header in the node's data directory."
-            />
-          ) : (
-            <>
-              <Input label="User" name="user" autocomplete="username" required autofocus />
-              <Input label="Password" name="password" type="password" autocomplete="current-password" required />
-            </>
-          )}
-        </Form>
-        <button type="button" class="link" onClick={() => setByToken(!byToken)}>
-          {byToken ? "Use a password instead" : "Use a token instead"}
-        </button>
+        {way === "link" ? (
+          <>
+            <p>Run this on the node's machine, and open the link that it prints:</p>
+            <code>{offer?.command ?? "kraft-ctl console"}</code>
+          </>
+        ) : (
+          <Credentials key={way} byToken={way === "token"} />
+        )}
+        {ways
+          .filter((other) => other !== way)
+          .map((other) => (
+            <button key={other} type="button" class="link" onClick={() => choose(other)}>
+              Use a {other} instead
+            </button>
+          ))}
       </div>
+    </main>
+  );
+}
+
+function Credentials({ byToken }: { byToken: boolean }) {
+  return (
+    <Form submit="Log in" run={(values) => change("login", values)}>
+      {byToken ? (
+        <Input label="Token" name="token" type="password" required hint="admin.token, or the token in admin.header in the node's data directory." />
+      ) : (
+        <>
+          <Input label="User" name="user" autocomplete="username" required autofocus />
+          <Input label="Password" name="password" type="password" autocomplete="current-password" required />
+        </>
+      )}
+    </Form>
+  );
+}
+
+/** Redeems the ticket in a link of `kraft-ctl console`, and goes on to the overview. */
+export function LoginByLink({ ticket }: { ticket: string }) {
+  const [error, setError] = useState<ApiError>();
+  useEffect(() => {
+    change("login", { ticket }).then(
+      () => location.replace(link()),
+      (reason) => setError(asApiError(reason)),
+    );
+  }, [ticket]);
+  return (
+    <main class="login">
+      <Brand />
+      {error && <Failure error={error} action={<a href={link()}>Continue</a>} />}
     </main>
   );
 }
