@@ -1,4 +1,4 @@
-# See docs/operations/containers.md.
+# See docs/operations/kubernetes.md.
 replicas: 3
 
 image:
@@ -8,10 +8,10 @@ image:
   pullSecrets: []
 
 storage:
-  size: 20Gi
+  size: 20Gi  # it can grow, if the storage class allows that
   className: ""
 
-# A node uses about one core. Its memory budget is a quarter of the limit.
+# A node uses about one core. Its memory budget is a quarter of the limit, which must be at least 512Mi.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
@@ -66,11 +66,14 @@ rack:
   from: pod  # pod, node or none
 
 onePerMachine: true  # false for a trial on fewer machines than replicas
-minReadySeconds: 30  # the pause between two pods in an upgrade
+updateStrategy: RollingUpdate  # OnDelete: an upgrade restarts no pod; each changes when you delete it
+stopWaitSeconds: 3600  # how long a pod that must stop serves on while partitions would lose their majority; 0: it stops at once
+minReadySeconds: 30  # a further pause between two pods in an upgrade, from Kubernetes 1.35 on
 clusterDomain: cluster.local
 ipFamilyPolicy: ""  # of the services; PreferDualStack for both IPv4 and IPv6
 serviceAccountAnnotations: {}  # such as the role for the bucket
 podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
 podAnnotations: {}
+podLabels: {}  # such as azure.workload.identity/use: "true"
 nodeSelector: {}
 tolerations: []

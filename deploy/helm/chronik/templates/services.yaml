@@ -17,6 +17,18 @@ spec:
     - {name: raft, port: 9093}
     - {name: admin, port: 8080}
 ---
+# Resolves to the pods that are ready and not being deleted, for files/before_stop.py.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-ready
+  labels: {{- include "chronik.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector: {{- include "chronik.labels" . | nindent 4 }}
+  ports:
+    - {name: raft, port: 9093}
+---
 # The first address of clients: any node that is ready.
 apiVersion: v1
 kind: Service
