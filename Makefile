@@ -76,9 +76,10 @@ test-windows: $(STAMP)
 test-random: $(STAMP)
 	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'not long' -n logical tests/property tests/unit
 
-# Real nodes with what docker-compose.yml and the Helm chart render. Needs helm, docker-compose, kcat and network namespaces, or says so.
+# Real nodes with what docker-compose.yml and the Helm chart render, the chart against Kubernetes' control plane, and the alerts. Names missing tools.
 containers: $(STAMP)
 	$(BIN)/python -m pytest -m long -rs tests/containers
+	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
 
 # Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
 test-fast: $(STAMP)

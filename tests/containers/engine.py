@@ -3,7 +3,10 @@
 It runs this checkout as root, not the image. Call `namespaces.enter` first; this process is then the host.
 """
 
+import ctypes
 import os
+import re
+import secrets
 import shutil
 import socket
 import subprocess
@@ -16,27 +19,41 @@ import certifi
 
 from tests.chaos import namespaces
 
-MOUNTS = 'for folder in etc var/lib run; do mount --bind "$0/$folder" "/$folder" || exit; done; cd /var/lib/chronik && exec "$@"'
+MOUNTS = """
+for folder in etc var/lib run sys/fs/cgroup; do mount --bind "$0/$folder" "/$folder" || exit; done
+hostname -F /etc/hostname && cd /var/lib/chronik && exec "$@"
+"""
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+ROOT = Path(__file__).resolve().parents[2]
+DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text()
+IMAGE_VARIABLES = dict(re.findall(r"(CHRONIK_\w+)=(\S+)", re.search(r"(?m)^ENV .*", DOCKERFILE)[0]))
+CLONE_NEWNET = 0x40000000
 
 
 class Container:
-    def __init__(self, root, member, names, environment=(), address_of=namespaces.address):
+    def __init__(self, root, member, names, environment=(), address_of=namespaces.address, name=""):
         """`names`: the member for each host name. `address_of`: the address that the name of a member gets."""
+        self.name = name or secrets.token_hex(6)
         self._address_of = address_of
         self.root, self.member, self.address = root, member, namespaces.address(member)
-        self.environment = {"PATH": PATH, **dict(environment)}
+        self.environment = {"PATH": PATH, "PYTHONPATH": str(ROOT), **IMAGE_VARIABLES, **dict(environment)}
         self.process = None
-        for folder in ("etc", "run", "var/lib/chronik/data"):
+        for folder in ("etc", "run", "var/lib/chronik/data", "sys/fs/cgroup"):
             (root / folder).mkdir(parents=True, exist_ok=True)
-        for name in ("passwd", "group"):
-            shutil.copy(f"/etc/{name}", root / "etc")
+        for file in ("passwd", "group"):
+            shutil.copy(f"/etc/{file}", root / "etc")
+        self.write("/etc/hostname", self.name)
         self.write("/etc/ssl/certs/ca-certificates.crt", Path(certifi.where()).read_text())  # obstore needs some, also for HTTP
         self.write("/etc/nsswitch.conf", "hosts: files\n")
+        self.write("/etc/host.conf", "multi on\n")
         self.set_names(names)
 
     def set_names(self, names):
-        self.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{self._address_of(member)} {name}\n" for name, member in names.items()))
+        """A name with a list of members resolves to all of them."""
+        lines = ["127.0.0.1 localhost", f"{self._address_of(self.member)} {self.name}"]
+        for name, members in names.items():
+            lines += [f"{self._address_of(member)} {name}" for member in (members if isinstance(members, list) else [members])]
+        self.write("/etc/hosts", "\n".join(lines) + "\n")
 
     def write(self, path, text):
         file = self.root / path.lstrip("/")
@@ -44,14 +61,20 @@ class Container:
         file.write_text(text)
 
     def _inside(self, command):
-        return [*namespaces.prefix(self.member), "sh", "-c", MOUNTS, str(self.root), *command]
+        return [*namespaces.prefix(self.member), "unshare", "--uts", "sh", "-c", MOUNTS, str(self.root), *command]
 
     def start(self, command):
         with (self.root / "log").open("a") as log:
             self.process = subprocess.Popen(self._inside(command), env=self.environment, stdout=log, stderr=log)
 
-    def run(self, *command, text=""):
-        return run(self._inside(command), text, self.environment)
+    def spawn(self, command):
+        return subprocess.Popen(self._inside(command), env=self.environment, stdout=subprocess.PIPE, text=True)
+
+    def run(self, *command, text="", code=0):
+        return run(self._inside(command), text, self.environment, code)
+
+    def log(self):
+        return (self.root / "log").read_text()
 
     def stop(self):
         """Returns the exit code."""
@@ -61,11 +84,14 @@ class Container:
         finally:
             self.process.kill()
 
-    def publish(self, host_port, port):
-        """Forward a port of the host, for as long as this process runs."""
-        listener = socket.create_server(("", host_port))
+    def publish(self, host_port, port, host="", network=""):
+        """Forward a port of the host, for as long as this process runs. `network`: the namespace from which the container is reached."""
+        listener = socket.create_server((host, host_port))
 
         def accept():
+            if network:
+                with open(f"/run/netns/{network}") as file:
+                    assert ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET) == 0  # only this thread
             while True:
                 outside = listener.accept()[0]
                 try:
@@ -101,7 +127,8 @@ def _copy(source, target):
         target.shutdown(socket.SHUT_RDWR)
 
 
-def run(command, text="", environment=None):
+def run(command, text="", environment=None, code=0):
+    """The output; for a command that must fail, with its errors."""
     done = subprocess.run(command, input=text, env=environment, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
+    assert done.returncode == code, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout + (done.stderr if code else "")

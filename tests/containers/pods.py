@@ -31,7 +31,7 @@ class Pod(Container):
     def __init__(self, folder, objects, number, names, secret, address_of=namespaces.address):
         name = f"chronik-{number}"
         variables = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "443", "AWS_EC2_METADATA_DISABLED": "true"}
-        super().__init__(folder / name, names[f"{name}.{DOMAIN}"], names, variables, address_of)
+        super().__init__(folder / name, names[f"{name}.{DOMAIN}"], names, variables, address_of, name)
         self.ip = address_of(self.member)
         spec = objects["StatefulSet", "chronik"]["spec"]["template"]["spec"]
         (self.spec,) = spec["containers"]

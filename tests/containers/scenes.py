@@ -1,7 +1,5 @@
 """`python -m tests.containers.scenes SCENE FOLDER`: real nodes with the commands and variables that Compose and Helm render."""
 
-import json
-import re
 import shutil
 import sys
 from contextlib import ExitStack
@@ -11,49 +9,16 @@ import httpx
 
 from tests.certificates import make_authority, make_certificate
 from tests.chaos import namespaces
-from tests.containers.engine import Container, add_ipv6, ipv6_address, run
+from tests.containers import docker_scenes
+from tests.containers.clients import advertised, check_records, exchange
+from tests.containers.engine import Container, add_ipv6, ipv6_address
 from tests.containers.pods import DOMAIN, HOST, Pod, render, serve_machines
 from tests.processes import wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
 APPLICATION = 4
 """The member of the network that is a client's container."""
 PODS = {f"chronik-{number}.{DOMAIN}": number + 1 for number in range(3)}
 SERVICE = "chronik.shop.svc.cluster.local"
-
-
-def exchange(application, inside, outside):
-    """The host writes to each leader, and a container reads it."""
-    for partition in "012":
-        run(["kcat", *outside, "-P", "-t", "orders", "-p", partition], f"record-{partition}\n")
-    check_records(application, inside)
-
-
-def check_records(application, inside):
-    assert sorted(application.run("kcat", *inside, "-C", "-t", "orders", "-e", "-q").split()) == ["record-0", "record-1", "record-2"]
-
-
-def advertised(outside):
-    return sorted(broker["name"] for broker in json.loads(run(["kcat", *outside, "-L", "-J"]))["brokers"])
-
-
-def compose(folder, stack):
-    services = json.loads(run(["docker-compose", "-f", str(ROOT / "docker-compose.yml"), "config", "--format", "json"]))["services"]
-    health, entry, arguments = map(json.loads, re.findall(r"(?:CMD|ENTRYPOINT) (\[.*\])", (ROOT / "deploy/Dockerfile").read_text()))
-    health, entry = ([part.replace("/opt/chronik-image", str(ROOT / "deploy/image")) for part in command] for command in (health, entry))
-    names = {name: member for member, name in enumerate(services, 1)}
-    nodes = [Container(folder / name, names[name], names, service["environment"]) for name, service in services.items()]
-    for node, service in zip(nodes, services.values(), strict=True):
-        node.start(entry + arguments)
-        stack.callback(node.stop)
-        for port in service["ports"]:
-            node.publish(int(port["published"]), port["target"])
-    for node in nodes:
-        wait_until("the health check", lambda node=node: node.run(*health) == "", 120)
-    nodes[0].run("kraft-ctl", "topic", "create", "orders", "--partitions", "3")
-    outside = ["-b", "localhost:9102", "-X", "broker.address.family=v4"]
-    assert advertised(outside) == ["localhost:9092", "localhost:9102", "localhost:9112"]
-    exchange(Container(folder / "application", APPLICATION, names), ["-b", "node3:19092"], outside)
 
 
 def wait_for(probe, pods):
@@ -101,6 +66,38 @@ def helm(folder, stack):
     check_records(application, inside)
 
 
+def stopping_helm(folder, stack):
+    """The preStop hook of pod 2 waits while pod 0 is down or behind, but not for ever, and not if all pods stop."""
+    objects = render({"external": {"type": "NodePort"}, "kafka": {"num.partitions": 3}})
+    pods = install(folder, stack, objects, {})
+    pods[2].run("kraft-ctl", "topic", "create", "orders")
+    pods[2].run("kraft-ctl", "topic", "create", "single", "--replicas", "1")
+    assert "\n0 problems" in pods[2].run("kraft-ctl", "doctor")
+    hook = pods[2].spec["lifecycle"]["preStop"]["exec"]["command"]
+    ready = "chronik-ready.shop.svc.cluster.local"
+    pods[2].set_names(PODS | {ready: [1, 2]})
+    pods[2].run("kraft-ctl", "wait-sync", "--timeout", "60")
+    assert pods[2].run(*hook) == ""
+
+    assert pods[0].stop() == 0
+    assert "stopWaitSeconds has passed" in pods[2].run(*hook[:-1], "1")
+    pods[2].set_names(PODS | {ready: [3]})
+    assert pods[2].run(*hook) == ""
+
+    pods[2].set_names(PODS | {ready: [2]})
+    waiting = pods[2].spawn(hook)
+    stack.callback(waiting.kill)
+    assert "would lose its majority" in waiting.stdout.readline()
+    application = Container(folder / "application", APPLICATION, PODS | {SERVICE: 2})
+    exchange(application, ["-b", SERVICE], ["-b", f"{HOST}:30093"])
+    assert waiting.poll() is None
+    pods[0].start(pods[0].spec["command"])
+    assert waiting.wait(120) == 0
+    assert pods[2].stop() == 0
+    application.run("kcat", "-b", SERVICE, "-P", "-t", "orders", text="with pods 0 and 1\n")
+    assert pods[2].run(*hook) == ""  # its node is gone
+
+
 def secured_helm(folder, stack):
     authority = make_authority(folder)
     certificate, key = make_certificate(authority, "chronik", f"DNS:*.{DOMAIN},DNS:{SERVICE},IP:{HOST}")
@@ -116,6 +113,7 @@ def secured_helm(folder, stack):
     }
     pods = install(folder, stack, render(values), secret)
     pods[0].run("kraft-ctl", "user", "create", "shop", text="a-long-password\n")
+    assert pods[0].run("kraft-ctl", "console").startswith("https://127.0.0.1:8080/console/#/login?ticket=")
     settings = ("security.protocol=SASL_SSL", "sasl.mechanism=SCRAM-SHA-512", "sasl.username=shop", "sasl.password=a-long-password")
     login = [f"-X{setting}" for setting in (*settings, f"ssl.ca.location={authority}")]
     exchange(Container(folder / "application", APPLICATION, PODS | {SERVICE: 3}), ["-b", SERVICE, *login], ["-b", f"{HOST}:30092", *login])
@@ -173,7 +171,7 @@ def bucket_helm(folder, stack):
 
 
 MINIO = shutil.which("minio") or shutil.which(f"{sys.prefix}/minio/bin/minio")
-SCENES = {scene.__name__: scene for scene in (compose, helm, secured_helm, ipv6_helm, bucket_helm)}
+SCENES = {scene.__name__: scene for scene in (*docker_scenes.SCENES, helm, stopping_helm, secured_helm, ipv6_helm, bucket_helm)}
 
 if __name__ == "__main__":
     namespaces.enter("tests.containers.scenes", sys.argv[1:])

@@ -1,5 +1,6 @@
 """docker-compose.yml and the Helm chart, rendered by their own tools (`make containers`)."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.skipif(boo
 def test_rendered_nodes_serve_the_host_and_other_containers(scene, tmp_path):
     if reason := namespaces.why_unusable() or (scene == "bucket_helm" and not MINIO and "needs minio"):
         pytest.skip(reason)
+    if scene == "docker_run" and os.geteuid():
+        pytest.skip("without root, every container looks like one of a rootless engine")
     done = subprocess.run([sys.executable, "-m", "tests.containers.scenes", scene, str(tmp_path)], check=False)
     assert done.returncode == 0, "\n".join(f"{log}:\n{log.read_text()[-1500:]}" for log in tmp_path.glob("**/log"))
 
@@ -76,6 +79,8 @@ def test_the_service_keeps_a_client_on_one_node():
         ({"remote": {"backupInterval": "60s"}}, "set remote.url"),
         ({"remote": {"url": "s3://b/a", "restoreFrom": "s3://b/a/"}}, "another prefix"),
         ({"remote": {"restoreAt": "2h"}}, "set remote.restoreFrom"),
+        ({"podLabels": {"app.kubernetes.io/name": "other"}}, "podLabels cannot change"),
+        ({"storage": {"size": "20GB"}}, "such as 20Gi"),
         ({"replicaCount": 3}, "replicaCount"),
     ],
 )
