@@ -133,13 +133,13 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-SUITES := kafka_python java logins consumer_groups streams_groups queues mirror registry admin_api
+SUITES := kafka_python java logins consumer_groups streams_groups queues mirror registry admin_api applications
 SUITE ?= kafka_python
 
-# Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run.
+# Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run. ONLY=flink selects a part of applications.
 conformance: $(STAMP)
 	$(if $(filter-out $(SUITES),$(SUITE)),$(error there is no suite $(filter-out $(SUITES),$(SUITE)); choose from $(SUITES)))
-	for suite in $(SUITE); do $(BIN)/python -m tests.conformance.$$suite || exit; done
+	for suite in $(SUITE); do $(BIN)/python -m tests.conformance.$$suite $(ONLY) || exit; done
 
 # Write the codec, gRPC's code and the reference pages again.
 generate: $(STAMP)
