@@ -11,6 +11,27 @@ from pathlib import Path
 
 __version__ = "0.4.0"
 
+TYPE_CHECKING = False  # without the import of `typing`
+if TYPE_CHECKING:
+    from chronik._sql.api import SqlError as SqlError
+    from chronik._sql.api import SqlWarning as SqlWarning
+    from chronik._sql.api import read_topic as read_topic
+    from chronik._sql.api import sql as sql
+_SQL_NAMES = ("sql", "read_topic", "SqlError", "SqlWarning")
+
+
+def __getattr__(name: str) -> object:
+    """Imports the Kafka client only for programs that use it."""
+    if name not in _SQL_NAMES:
+        raise AttributeError(f"module 'chronik' has no attribute {name!r}")
+    from chronik._sql import api
+
+    return getattr(api, name)
+
+
+def __dir__() -> list[str]:
+    return [*globals(), *_SQL_NAMES]
+
 
 def program() -> list[str]:
     """Return the command line of this installation's `chronik-server`, for any working directory. Append the arguments."""

@@ -22,9 +22,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from chronik._base.tls import secret_file as secret_file
+from chronik._base.tls import tls_context as tls_context
+
 if TYPE_CHECKING:
     import asyncio
-    import ssl
 
     from _typeshed import ReadableBuffer
 
@@ -428,25 +430,6 @@ def path_of_url(url: str) -> Path:
     return Path(path[1:] if has_drive else path)
 
 
-@contextmanager
-def secret_file(content: bytes) -> Iterator[str]:
-    """The path of a file that only this user can read, valid inside the block. Where possible, the file is on no disk."""
-    create = getattr(os, "memfd_create", None)
-    if create is not None and os.path.isdir("/proc/self/fd"):
-        with open(create("secret"), "wb") as file:
-            file.write(content)
-            file.flush()
-            yield f"/proc/self/fd/{file.fileno()}"
-        return
-    import tempfile
-
-    in_memory = "/dev/shm" if LINUX and os.access("/dev/shm", os.W_OK) else None
-    with tempfile.TemporaryDirectory(prefix="chronik-", dir=in_memory) as private:
-        path = Path(private, "secret")
-        path.write_bytes(content)
-        yield str(path)
-
-
 def usable_cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
@@ -491,15 +474,3 @@ def close_when_stuck(connection: socket.socket, after_ms: int) -> None:
     """Let Linux close a TCP connection whose other side takes no data for this time."""
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, after_ms)
-
-
-def tls_context(*, server: bool = False, ca_file: str | None = None) -> ssl.SSLContext:
-    """Python's default context, which verifies signatures, dates and names.
-
-    From 3.13 on it also demands extensions that a plain `openssl req -x509` does not write. Earlier Pythons and Kafka's clients do not.
-    """
-    import ssl
-
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH if server else ssl.Purpose.SERVER_AUTH, cafile=ca_file)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context

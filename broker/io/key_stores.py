@@ -34,7 +34,7 @@ def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> N
     for kind in ("CERTIFICATE", "PRIVATE KEY"):
         if f"{kind}-----" not in text:
             raise ValueError(f"the key store has no {kind.lower()}")
-    with system.secret_file(_with_lines(text).encode()) as path:  # OpenSSL reads keys only from files
+    with system.secret_file(with_lines(text).encode()) as path:  # OpenSSL reads keys only from files
         context.load_cert_chain(path, password=lambda: stores.key_password or stores.password)
 
 
@@ -43,7 +43,7 @@ def load_trust(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) ->
     text = stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust=True)
     if "CERTIFICATE-----" not in text:
         raise ValueError("the trust store has no certificate")
-    context.load_verify_locations(cadata=_with_lines(text))
+    context.load_verify_locations(cadata=with_lines(text))
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, a trusted certificate need not be a root
     context.verify_mode = ssl.CERT_OPTIONAL if stores.certificate_optional else ssl.CERT_REQUIRED
 
@@ -55,7 +55,7 @@ def as_pem(config: TlsConfig) -> tuple[bytes, bytes, bytes]:
         return read_pem(config.ca_file), read_pem(config.key_file), read_pem(config.cert_file)
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
-    own = _with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False, key_password=stores.key_password))
+    own = with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False, key_password=stores.key_password))
     key = load_pem_private_key(own.encode(), (stores.key_password or stores.password).encode() if "ENCRYPTED" in own else None)
     authorities = certificates_of(config, trust=True) if config.checks_clients else b""
     return authorities, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), _certificates(own)
@@ -65,15 +65,15 @@ def certificates_of(config: TlsConfig, trust: bool) -> bytes:
     """The authorities, or the own chain, as PEM. Raises OSError or ValueError."""
     stores = config.stores or KeyStores()
     if trust:
-        return _certificates(_with_lines(stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust)))
-    return _certificates(_with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust, stores.key_password)))
+        return _certificates(with_lines(stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust)))
+    return _certificates(with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust, stores.key_password)))
 
 
 def _certificates(text: str) -> bytes:
     return "".join(f"{block[0]}\n" for block in _BLOCK.finditer(text) if "CERTIFICATE" in block[1]).encode()
 
 
-def _with_lines(text: str) -> str:
+def with_lines(text: str) -> str:
     """A properties file joins the lines of a value."""
     text = text.encode("ascii", "ignore").decode().replace("\\n", "\n")
     return _BLOCK.sub(lambda block: "\n".join(("", block[1], *textwrap.wrap("".join(block[2].split()), 64), block[3], "")), text)

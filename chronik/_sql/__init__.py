@@ -1,4 +1,5 @@
 """SQL and Arrow batches over topics. `engine.py` runs queries, and gets all its data from a `source.Source`.
 
-Only `errors`, `source`, `kafka_source`, `connecting` and `extra` can be imported without DuckDB and pyarrow. Nodes import nothing of this package.
+The way of a record: `reading` fetches it, `records` unpacks it, `decoding` applies its schema, and `columns` makes it a row of a `table`.
+`api` and the sources import neither DuckDB nor pyarrow, and nodes import nothing of this package.
 """

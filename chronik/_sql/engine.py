@@ -18,7 +18,7 @@ from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.names import Name, split_statements, table_names
 from chronik._sql.report import Misfits, Report
 from chronik._sql.source import Source
-from chronik._sql.table import Dataset, Table
+from chronik._sql.table import Dataset, Table, explain_missing
 from chronik._sql.window import Window
 
 WHOLE = Window()
@@ -55,12 +55,13 @@ class Engine:
         warn: Callable[[str], None] | None = None,
     ) -> None:
         self._link = Link(source, patience_s)
-        self._window = window
+        self.window = window
         self._warn = warn
         spilling = {} if "temp_directory" in config else {"temp_directory": _unused_folder()}
         self.connection = duckdb.connect(config={**_CONFIG, **spilling, **config})
         self.connection.execute(_SETUP)
         self._views: set[str] = set()
+        self._added: set[str] = set()
         self._in_definitions: set[str] = set()
         """Topics that the user's views and macros read. Each statement gets their current ends."""
         self._begin()
@@ -113,8 +114,15 @@ class Engine:
         self._register(views)
         return b"".join([*parts, data[end:]]).decode()
 
+    def add_table(self, name: str, table: object) -> None:
+        """A DataFrame or an Arrow table. It hides a topic of that name."""
+        self.connection.register(name, table)
+        self._added.add(name.lower())
+
     def _topic_of(self, name: str) -> str | None:
         """SQL ignores case, so `from Orders` finds orders, unless that is ambiguous."""
+        if name.lower() in self._added:
+            return None
         similar = [topic for topic in self.topics() if topic.lower() == name.lower()]
         if name in similar:
             return name
@@ -147,7 +155,7 @@ class Engine:
     def table(self, topic: str) -> Table:
         """The same one until the next query begins."""
         if topic not in self._tables:
-            self._tables[topic] = Table(self._link, self._report, topic, self._window)
+            self._tables[topic] = Table(self._link, self._report, topic, self.window)
         return self._tables[topic]
 
     def columns(self, topic: str) -> list[tuple[str, str]]:
@@ -160,12 +168,20 @@ class Engine:
         self._link.stopped.set()
         self.connection.interrupt()
 
+    def resume(self) -> None:
+        """Take back a `stop` that came when no query ran."""
+        self._link.reset()
+
     def progress(self) -> tuple[int, int]:
         """The offsets that scans have passed, and those that they have to. The second grows when a further scan begins."""
         return self._link.progress()
 
     def misfits(self) -> list[Misfits]:
         return self._report.misfits()
+
+    def has_hidden_misfits(self) -> bool:
+        """Whether the last query met records that do not fit, and did not look at `_error` or `_raw`."""
+        return self._report.has_hidden_misfits
 
     def warnings(self) -> list[str]:
         """What the result of the last query lacks, as sentences."""
@@ -204,19 +220,6 @@ class Engine:
                 yield f"Topic {table.name} has no records from which its columns could be inferred."
             elif not table.is_all_sampled:
                 yield f"The columns of {table.name} come from a sample of {table.sampled} records. To look at all: --sample all, or sample=None."
-
-
-def explain_missing(source: Source, name: str, topics: list[str]) -> SqlError:
-    """Why `name` is not among `topics`. A cluster does not list the topics that it refuses."""
-    try:
-        source.describe(name)
-    except SqlError as error:
-        if error.kind == "denied":
-            return error
-    by_lower = {topic.lower(): topic for topic in topics}
-    nearest = [topic for topic in topics if topic.lower() == name.lower()] or [by_lower[one] for one in get_close_matches(name.lower(), by_lower, 1)]
-    advice = f"did you mean {' or '.join(nearest)}?" if nearest else "`show tables` lists the topics"
-    return SqlError("not_found", f"there is no topic {name}; {advice}")
 
 
 def _view_name(topic: str, views: dict[str, str]) -> str:

@@ -14,11 +14,12 @@ from chronik._kafka.client.connection import UnsupportedApiError
 from chronik._kafka.client.consumer import READ_COMMITTED
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError, check, is_temporary
 from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.registry import RegistryClient, RegistryRefusedError
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData
 from chronik._kafka.protocol.errors import ProtocolError
-from chronik._sql.errors import SqlError
+from chronik._sql.errors import Kind, SqlError
 from chronik._sql.source import Fetched, Piece, Range, Reference, Schema, Topic
 
 RESPONSE_BYTES_MAX = 4 << 20
@@ -31,6 +32,27 @@ NO_REGISTRY = "no schema registry is known; name one with --registry, or in Pyth
 class Registry(Protocol):
     def get(self, *segments: object, **query: str) -> Any:
         """The JSON of a GET request; None for status 404. Raises SqlError."""
+
+
+class HttpRegistry:
+    """A `Registry`. `is_guessed`: nobody has named it, so there may be none."""
+
+    def __init__(self, client: RegistryClient, is_guessed: bool = False) -> None:
+        self._client = client
+        self._is_guessed = is_guessed
+
+    def get(self, *segments: object, **query: str) -> Any:
+        try:
+            found = self._client.ask("GET", segments, query)
+        except UnreachableError as error:
+            raise SqlError("no_registry" if self._is_guessed else "unreachable", str(error)) from None
+        except RegistryRefusedError as error:
+            if error.status == 404:
+                return None
+            kind: Kind = "denied" if error.status in (401, 403) else "unreachable" if error.status >= 500 else "failed"
+            raise SqlError(kind, f"the schema registry refuses {'/'.join(map(str, segments))}: {error}") from None
+        self._is_guessed = False
+        return found
 
 
 class KafkaSource:

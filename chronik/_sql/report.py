@@ -22,6 +22,7 @@ class Report:
 
     def __init__(self, warn: Callable[[str], None] | None = None) -> None:
         self.failure: SqlError | None = None
+        self.has_hidden_misfits = False
         self._warn = warn
         self._lock = threading.Lock()
         self._notes: list[str] = []
@@ -37,9 +38,10 @@ class Report:
         if self._warn is not None:
             self._warn(text)
 
-    def count(self, misfits: Misfits) -> None:
+    def count(self, misfits: Misfits, is_hidden: bool) -> None:
         """`misfits`: all of one scan so far. A query may scan a topic several times; the scan with the most counts."""
         with self._lock:
+            self.has_hidden_misfits |= is_hidden
             before = self._misfits.get(misfits.topic)
             if before is None or misfits.count > before.count:
                 self._misfits[misfits.topic] = misfits

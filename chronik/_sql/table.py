@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +20,7 @@ from chronik._sql.pruning import Filter
 from chronik._sql.records import BatchError, Records
 from chronik._sql.report import Misfits, Report
 from chronik._sql.sampling import sample
+from chronik._sql.source import Source
 from chronik._sql.window import Window
 from chronik._sql.writers import Writers
 
@@ -85,7 +87,7 @@ class Table:
                 row = min(errors)
                 first = misfits.first or f"partition {records.partitions[row]}, offset {records.offsets[row]}: {errors[row]}"
                 misfits = Misfits(self.name, misfits.count + len(errors), first)
-                self._report.count(misfits)
+                self._report.count(misfits, is_hidden="_error" not in needed and "_raw" not in needed)
             batches = [batch] if condition is None or is_filtered_first else pa.table(batch).filter(condition.expression).to_batches()
             yield from (one.select(names) for one in batches if one.num_rows)
 
@@ -112,6 +114,19 @@ class Table:
             return records
         wanted = set(rows.to_pylist())
         return records.select([row in wanted for row in range(len(records))])
+
+
+def explain_missing(source: Source, name: str, topics: list[str]) -> SqlError:
+    """Why `name` is not among `topics`. A cluster does not list the topics that it refuses."""
+    try:
+        source.describe(name)
+    except SqlError as error:
+        if error.kind == "denied":
+            return error
+    by_lower = {topic.lower(): topic for topic in topics}
+    nearest = [topic for topic in topics if topic.lower() == name.lower()] or [by_lower[one] for one in get_close_matches(name.lower(), by_lower, 1)]
+    advice = f"did you mean {' or '.join(nearest)}?" if nearest else "`show tables` lists the topics"
+    return SqlError("not_found", f"there is no topic {name}; {advice}")
 
 
 class Dataset(ds.Dataset):  # type: ignore[misc]

@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from chronik.testing.clients import Access
 from chronik.testing.helper import ClusterError, Helper, helper
@@ -15,6 +15,9 @@ from chronik.testing.records import Headers, data_to_send, headers_to_send, rece
 from chronik.testing.records import Record as Record
 from chronik.testing.schemas import Schema
 from chronik.testing.waiting import Result, Waiting, check_not_in_coroutine, in_thread
+
+if TYPE_CHECKING:
+    from duckdb import DuckDBPyRelation
 
 TIMEOUT_S = 10.0
 REBALANCE_S = 30.0
@@ -267,6 +270,17 @@ class Cluster:
 
     def _records(self, topic: str, partition: int | None) -> list[Record]:
         return [received(topic, row) for row in self._call("records", topic=topic, partition=partition)]
+
+    def sql(self, query: str, params: object = None) -> DuckDBPyRelation:
+        """Query the committed records of the topics, as `chronik.sql` does: `kafka.sql("select count(*) from orders").fetchall()`.
+
+        All records determine the columns. Use the result while the cluster runs. Needs the extra chronik[sql].
+        """
+        from chronik._sql.api import run
+        from chronik._sql.window import Window
+        from chronik.testing.sql import HelperSource
+
+        return run(HelperSource(self._call), query, params, Window(sample=None))
 
     def committed(self, group: str, topic: str) -> dict[int, int]:
         """Committed offsets of a consumer group, by partition."""

@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import getpass
-import os
 import ssl
 import sys
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
 from chronik import _processes as processes
 from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.login_settings import PASSWORD, read_login
 from chronik._kafka.client.values.lines import read_lines
 from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.secret import read_secret, read_token
+from chronik._kafka.client.values.secret import read_secret
 from chronik._kafka.client.values.text import bare
-from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, SHA_512
 from cli.ctl.exits import reading, usage
 from wal.system import tls_context
 
-PASSWORD = "CHRONIKCTL_PASSWORD"
-BEARER_TOKEN = "CHRONIKCTL_BEARER_TOKEN"
-DELEGATION_TOKEN = "CHRONIKCTL_DELEGATION_TOKEN"
 SYSTEM = "system"
 
 
@@ -44,7 +39,10 @@ def login_of(user: str | None, sasl_mechanism: str | None, client_file: str | No
 
         if login := CommandConfig(client_file).login():
             return login
-    return _login(user, bare(SHA_512 if sasl_mechanism is None else sasl_mechanism).upper().replace("_", "-"))
+    try:
+        return read_login(user, sasl_mechanism, ask_password)
+    except ValueError as error:
+        raise usage(str(error)) from None
 
 
 def tls_of(tls_ca: str | None, tls_cert: str | None, client_file: str | None) -> ssl.SSLContext | None:
@@ -56,33 +54,6 @@ def tls_of(tls_ca: str | None, tls_cert: str | None, client_file: str | None) ->
 
         return CommandConfig(client_file).tls()
     return _tls(tls_ca, tls_cert) if tls_ca else None
-
-
-def _login(user: str | None, mechanism: str) -> Login | None:
-    """A named user has precedence over tokens in the environment."""
-    if mechanism == OAUTHBEARER or (not user and os.environ.get(BEARER_TOKEN)):
-        return Login("", _token_in(BEARER_TOKEN), OAUTHBEARER)
-    if not user and not os.environ.get(DELEGATION_TOKEN):
-        return None
-    if mechanism not in MECHANISMS:
-        raise usage(f"--sasl-mechanism is '{mechanism}', but must be one of {', '.join(MECHANISMS)}, {OAUTHBEARER}")
-    if not user:
-        token_id, _, password = _token_in(DELEGATION_TOKEN).partition(":")
-        if not password:
-            raise usage(f"{DELEGATION_TOKEN} must be ID:PASSWORD, from `kraft-ctl token create`")
-        return Login(token_id, password, mechanism, delegated=True)
-    user, password = user.rstrip("\r\n"), os.environ.get(PASSWORD, "")
-    with suppress(ValueError):  # other tools can set a password with control characters
-        password = read_secret(password)
-    return Login(user, password or ask_password(f"Password of {user}: "), mechanism)
-
-
-def _token_in(variable: str) -> str:
-    with reading(variable):
-        token = read_token(bare(os.environ.get(variable, ""))).removeprefix("Bearer ")
-    if not token:
-        raise usage(f"a token is needed; set {variable}")
-    return token
 
 
 def _tls(authorities: str, certificate: str | None) -> ssl.SSLContext:

@@ -8,11 +8,14 @@ from __future__ import annotations
 import inspect
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._kafka.client.values.services import LOCAL_ADMIN as LOCAL_ADMIN
+from chronik._kafka.client.values.services import LOCAL_CLUSTER as LOCAL_CLUSTER
+from chronik._kafka.client.values.services import LOCAL_REGISTRY
 from chronik._kafka.client.values.text import bare
 from cli.ctl.contexts import addresses_of, with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
@@ -26,10 +29,6 @@ if TYPE_CHECKING:
     from cli.ctl.admin import Admin
     from cli.ctl.registry import Registry
 
-LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
-"""The nodes of `chronik-server dev`; the first one alone is the default port of any broker."""
-LOCAL_ADMIN = "127.0.0.1:8080,127.0.0.1:8090,127.0.0.1:8100"
-LOCAL_REGISTRY = "127.0.0.1:8081,127.0.0.1:8091,127.0.0.1:8101"
 TIMEOUT_S = 10.0
 CHANGE_TIMEOUT_S = 60.0
 TIMEOUT_S_MAX = 2_000_000.0
@@ -124,9 +123,10 @@ class Session:
         token: str | None = None,
         access: Mapping[str, str | None] = {},
         registry: str | None = None,
+        formats: Sequence[str] = FORMATS,
     ) -> None:
-        if output_format not in FORMATS:
-            raise usage(f"--format is '{output_format}', but must be one of {', '.join(FORMATS)}")
+        if output_format not in formats:
+            raise usage(f"--format is '{output_format}', but must be one of {', '.join(formats)}")
         self.output_format = output_format
         self.timeout_s = timeout_s
         self._servers = servers
@@ -171,6 +171,10 @@ class Session:
         if self._registry is None and self._servers != LOCAL_CLUSTER:  # the default has the ids of another cluster
             raise usage("name the schema registry of this cluster with --registry, or in its context")
         return Registry(LOCAL_REGISTRY if self._registry is None else self._registry, self.timeout_s, self.access())
+
+    def settings(self) -> dict[str, str | None]:
+        """The flags for brokers and registry, completed from the context. Without secrets."""
+        return {"servers": self._servers, "registry": self._registry, **self._access}
 
     def confirm(self, question: str, yes: bool) -> None:
         """Ask on a terminal; without one, `yes` (the flag --yes) is needed."""
@@ -222,7 +226,7 @@ ADMIN_CHANGE = (
 """Flags of commands that change the cluster over the admin API. A node responds when the change is done."""
 
 
-def session_of(flags: Mapping[str, Any]) -> Session:
+def session_of(flags: Mapping[str, Any], formats: Sequence[str] = FORMATS) -> Session:
     """From the common flags of a command; None: not given. Raises CommandError."""
     if flags.get("client_file") and flags.get("servers", "") is None and not flags.get("context"):
         from cli.ctl.command_config import CommandConfig
@@ -230,11 +234,11 @@ def session_of(flags: Mapping[str, Any]) -> Session:
         flags = {**flags, "servers": CommandConfig(flags["client_file"]).servers or None}
     given = with_context(flags)
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
-    return Session(**given, access=access)
+    return Session(**given, access=access, formats=formats)
 
 
 def command(
-    app: typer.Typer, name: str, common: tuple[inspect.Parameter, ...] = KAFKA
+    app: typer.Typer, name: str, common: tuple[inspect.Parameter, ...] = KAFKA, formats: Sequence[str] = FORMATS, hidden: bool = False
 ) -> Callable[[Callable[..., Answer | None]], Callable[..., Answer | None]]:
     """Decorator that adds a function to `app` as command `name`, with the `common` flags after its own."""
 
@@ -247,7 +251,7 @@ def command(
             watch = flags.pop("watch", False)
 
             def once() -> int:
-                return execute(lambda: function(session_of(flags), **values), flags["output_format"])
+                return execute(lambda: function(session_of(flags, formats), **values), flags["output_format"])
 
             raise typer.Exit(repeat(once) if watch else once())
 
@@ -257,7 +261,7 @@ def command(
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__doc__ = function.__doc__
-        app.command(name)(run)
+        app.command(name, hidden=hidden)(run)
         return function
 
     return add

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ssl
+from typing import Any
 
 import msgspec
 
+from broker.io.key_stores import with_lines
 from broker.metadata.mirrors import SourceAccess
 from broker.mirror.bearer import request_grant
 from broker.mirror.connection import client_context
@@ -23,6 +25,14 @@ class CommandConfig:
         with reading("--command-config"):
             self.servers = read_values(read_path(path)).get("bootstrap.servers", "")
             self._access: SourceAccess = read_access(read_path(path))[0]
+
+    def tls_texts(self) -> dict[str, Any] | None:
+        """The fields of `chronik._sql.connecting.TlsTexts`."""
+        if self.tls() is None:
+            return None
+        access = self._access
+        pems = {"trust_pem": with_lines(access.trust_pem), "key_pem": with_lines(access.key_pem)}
+        return {"check_host": access.check_host, "key_password": access.key_password, **pems}
 
     def tls(self) -> ssl.SSLContext | None:
         try:

@@ -28,7 +28,7 @@ def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
     try:
         names = ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert", "client_file")
         flags = with_context({name: context.params.get(name) for name in names})
-        from cli.ctl.access import PASSWORD  # slow to import
+        from chronik._kafka.client.login_settings import PASSWORD  # slow to import
 
         if flags.get("user") and PASSWORD not in os.environ:
             return []

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from chronik._kafka.client.values.address import Address, read_addresses, split_list
+from chronik._kafka.client.values.address import Address
 from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.values.services import read_http_service, read_service, shared_path
 from chronik._kafka.client.values.text import bare, quoted, read_text_file
 from cli.ctl.exits import CommandError, Exit, reading, usage
 
 FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert", "registry", "client_file")
 """Names of the common flags that a context can hold."""
-_URL_WITH_PATH = re.compile(r"(?P<origin>https?://[^/]+?)(?P<port>:\d+)?(?P<path>(?:/[\w.~%:+-]+)+)/?", re.ASCII | re.IGNORECASE)
 ADDRESS_FLAGS = {"servers": "--bootstrap-server", "admin": "--admin", "registry": "--registry"}
-PORTS = {"servers": 9092, "admin": 8080, "registry": 8081}
 
 
 class Contexts:
@@ -91,37 +89,21 @@ def with_context(flags: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def addresses_of(text: str, key: str) -> list[Address]:
-    """The addresses of one of the ADDRESS_FLAGS. In "::1:9092" the last number is the port. Raises CommandError."""
-    items = [re.sub(r"^([0-9a-fA-F:.]*:[0-9a-fA-F:.]*:[0-9a-fA-F.]*(?:%\w+)?):([0-9]{4,5})$", r"[\1]:\2", item) for item in split_list(text)]
+    """The addresses of one of the ADDRESS_FLAGS. Raises CommandError, like the next two."""
     with reading(ADDRESS_FLAGS[key]):
-        found = read_addresses(",".join(items if key == "servers" else map(_without_path, items)), PORTS[key], "localhost")
-        if key == "registry" and any(one.scheme not in ("", "http", "https") for one in found):
-            raise ValueError("a schema registry speaks HTTP; write host:port, or https://host:port for TLS")
-        if key == "admin" and any(one.scheme not in ("", "http", "https") for one in found):
-            raise ValueError("the admin port speaks HTTP; write host:port, or https://host:port for TLS")
-    return found
+        return read_service(text, key)
 
 
 def http_addresses(text: str, key: str) -> list[Address]:
-    """For the admin API or a registry. https://host stands for their usual port, and then for 443, where a proxy or a service would listen."""
-    proxies = [f"{url[1]}:443" for item in split_list(text) if (url := re.fullmatch(r"(?i)(https://(?:[\w.-]+|\[.+\]))/?", item))]
-    return addresses_of(text, key) + (addresses_of(",".join(proxies), key) if proxies else [])
-
-
-def _without_path(item: str) -> str:
-    """A URL with a path names a proxy, so its default port is that of its scheme."""
-    url = _URL_WITH_PATH.fullmatch(item)
-    if url is None:
-        return item
-    return url["origin"] + (url["port"] or (":443" if item.lower().startswith("https") else ":80"))
+    with reading(ADDRESS_FLAGS[key]):
+        return read_http_service(text, key)
 
 
 def path_of(text: str) -> str:
-    """The path that the URLs in `text` share, or "". Raises CommandError."""
-    paths = {url["path"] if (url := _URL_WITH_PATH.fullmatch(item)) else "" for item in split_list(text)}
-    if len(paths) > 1:
-        raise usage("the addresses have different paths; write the same path in each, or name only one")
-    return "".join(paths)
+    try:
+        return shared_path(text)
+    except ValueError as error:
+        raise usage(str(error)) from None
 
 
 def _places(text: str, key: str) -> set[tuple[str, int]]:

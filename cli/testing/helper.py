@@ -199,6 +199,11 @@ class Helper:
             for index, one in Topics(self._clusters[cluster]).records(topic, partition)
         ]
 
+    def source(self, cluster: int, method: str, arguments: list[Any]) -> dict[str, Any]:
+        from cli.testing.sql import serve  # slow to import
+
+        return serve(self._clusters[cluster], method, arguments)
+
     def produce(
         self,
         cluster: int,

@@ -25,11 +25,7 @@ SECONDS = 30.0
 def encode(cluster: Cluster, default_subject: str, schema: Mapping[str, Any], values: Sequence[Any]) -> list[bytes | None]:
     """Register `schema` if it has a text, and encode `values`. Both are as `chronik.testing.schemas` sends them. None stays None."""
     subject = schema["subject"] or default_subject
-    urls = ",".join(node.layout.registry_url for node in cluster.running())
-    if not urls:
-        raise ClusterError("no node of the cluster is running; start one with restart() or resume()")
-    certificates = cluster.layout.certificates
-    registry = _registry(urls, cluster.layout.token, None if certificates is None else certificates.ca_file)
+    registry = registry_of(cluster)
     try:
         with cluster.sparing_registry():
             schema_id, kind = _find(registry, subject, schema)
@@ -39,6 +35,14 @@ def encode(cluster: Cluster, default_subject: str, schema: Mapping[str, Any], va
         raise ClusterError(f"nothing was written, because data does not match the schema of subject {subject!r}: {error}") from None
     except (RegistryError, CommandError) as error:
         raise ClusterError(f"schema of subject {subject!r}: {error}") from None
+
+
+def registry_of(cluster: Cluster) -> Registry:
+    urls = ",".join(node.layout.registry_url for node in cluster.running())
+    if not urls:
+        raise ClusterError("no node of the cluster is running; start one with restart() or resume()")
+    certificates = cluster.layout.certificates
+    return _registry(urls, cluster.layout.token, None if certificates is None else certificates.ca_file)
 
 
 @lru_cache(8)

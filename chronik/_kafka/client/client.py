@@ -63,6 +63,10 @@ class Client:
         return Client(self._servers, self.seconds, self._hosts, self._access, self._ports)
 
     @property
+    def access(self) -> Access:
+        return self._access
+
+    @property
     def timeout_ms(self) -> int:
         """The timeout that a request gives the broker: shorter than ours, so that its answer arrives."""
         return max(1, int(self.seconds * 900))

@@ -1,0 +1,171 @@
+"""`chronik.sql` and `chronik.read_topic`. They import DuckDB and pyarrow when they are called."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
+from difflib import get_close_matches
+from os import PathLike
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+
+from chronik._kafka.client.values.moment import read_moment_ms
+from chronik._sql import extra
+from chronik._sql.connecting import PATIENCE_TIMEOUTS, connect, with_arguments
+from chronik._sql.errors import SqlError, SqlWarning
+from chronik._sql.link import PATIENCE_S, Link
+from chronik._sql.report import Report
+from chronik._sql.source import Source
+from chronik._sql.window import SAMPLE_RECORDS, Window
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+    import pyarrow.compute as pc
+    from duckdb import DuckDBPyRelation
+
+__all__ = ["SqlError", "SqlWarning", "read_topic", "run", "sql"]
+TIMEOUT_S = 10.0
+
+Moment = str | int | datetime | timedelta
+
+
+class Connection(TypedDict, total=False):
+    """As the flags of `kraft-ctl`. What is not given comes from its variables CHRONIKCTL_*, and then from its current context."""
+
+    bootstrap_servers: str | Sequence[str] | None
+    registry: str | None
+    user: str | None
+    password: str | None
+    sasl_mechanism: str | None
+    tls_ca: str | PathLike[str] | None
+    tls_cert: str | PathLike[str] | None
+    command_config: str | PathLike[str] | None
+    context: str | None
+    timeout: float
+
+
+def sql(
+    query: str,
+    params: object = None,
+    *,
+    since: Moment | None = None,
+    last: int | None = None,
+    sample: int | None = SAMPLE_RECORDS,
+    tables: Mapping[str, Any] = {},
+    **connection: Unpack[Connection],
+) -> DuckDBPyRelation:
+    """Query topics as tables: `chronik.sql("select status, count(*) from orders group by 1").df()`.
+
+    Returns a DuckDB relation. It reads each time it is used, and always the committed records up to
+    the ends that the topics have now. Records that do not fit the columns give a SqlWarning. Raises SqlError; the relation raises DuckDB's errors.
+
+    Args:
+        params: a list for the `?` of the query, or a dict for its `$names`.
+        since: only records from this time on: "1h", an ISO time, a datetime, a timedelta (ago), or ms since 1970.
+        last: only so many of the newest records of each topic.
+        sample: so many records determine the columns of JSON without a schema; None: all.
+        tables: further tables by name, such as DataFrames.
+        connection: bootstrap_servers, registry, user, password, sasl_mechanism, tls_ca, tls_cert, command_config, context, timeout (seconds).
+    """
+    _check_extra()
+    window = Window(_moment_ms(since), last, sample)
+    source, patience_s = _connect(connection)
+    return run(source, query, params, window, tables, patience_s)
+
+
+def run(
+    source: Source, query: str, params: object, window: Window, tables: Mapping[str, Any] = {}, patience_s: float = PATIENCE_S
+) -> DuckDBPyRelation:
+    """Called directly by the function that the user has called."""
+    _check_extra()
+    from chronik._sql.engine import Engine
+
+    engine = Engine(source, window, patience_s=patience_s, warn=_warner(3))
+    try:
+        with engine.running():
+            for name, table in tables.items():
+                engine.add_table(name, table)
+            return engine.sql(query, params)  # type: ignore[return-value]  # as in DuckDB, whose users should not have to test for None
+    except SqlError as error:
+        raise _for_python(error) from None
+
+
+def read_topic(
+    topic: str,
+    columns: Sequence[str] | None = None,
+    *,
+    where: pc.Expression | None = None,
+    since: Moment | None = None,
+    last: int | None = None,
+    sample: int | None = SAMPLE_RECORDS,
+    **connection: Unpack[Connection],
+) -> pa.RecordBatchReader:
+    """Read a topic as Arrow batches, one at a time: `polars.DataFrame(chronik.read_topic("orders", since="1h"))`.
+
+    The columns and the other arguments are those of `chronik.sql`. Raises SqlError, also while reading.
+
+    Args:
+        columns: only these; the others are not converted.
+        where: only rows that match, such as `pyarrow.compute.field("_partition") == 3`.
+    """
+    _check_extra()
+    from chronik._sql.table import Table, explain_missing
+
+    window = Window(_moment_ms(since), last, sample)
+    source, patience_s = _connect(connection)
+    try:
+        topics = source.topics()
+        if topic not in topics:
+            raise explain_missing(source, topic, topics)
+        table = Table(Link(source, patience_s), Report(_warner(2)), topic, window)
+    except SqlError as error:
+        raise _for_python(error) from None
+    names = [columns] if isinstance(columns, str) else columns
+    for name in names or ():
+        if name not in table.schema.names:
+            nearest = get_close_matches(name, table.schema.names, 1)
+            advice = f"did you mean {nearest[0]}?" if nearest else f"it has {', '.join(table.schema.names)}"
+            raise SqlError("query", f"topic {topic} has no column {name}; {advice}")
+    return table.reader(names, where)
+
+
+def _check_extra() -> None:
+    text = extra.missing()
+    if text is not None:
+        raise ImportError(text)
+
+
+def _connect(connection: Connection) -> tuple[Source, float]:
+    """Also returns how long a scan waits for a broker."""
+    for name in connection.keys() - Connection.__optional_keys__:
+        nearest = get_close_matches(name, [*Connection.__optional_keys__, "since", "last", "sample"], 1)
+        raise TypeError(f"unexpected keyword argument {name!r}" + (f"; did you mean {nearest[0]}?" if nearest else ""))
+    timeout_s = connection.get("timeout", TIMEOUT_S)
+    if not (isinstance(timeout_s, int | float) and 0 < timeout_s < 2_000_000):
+        raise SqlError("query", f"timeout is {timeout_s!r}, but must be a number of seconds above 0")
+    return connect(connection, connection.get("password"), timeout_s), PATIENCE_TIMEOUTS * timeout_s
+
+
+def _moment_ms(moment: Moment | None) -> int | None:
+    if moment is None:
+        return None
+    if isinstance(moment, timedelta):
+        moment = datetime.now().astimezone() - moment
+    try:
+        return read_moment_ms(moment.isoformat() if isinstance(moment, datetime) else str(moment), datetime.now())
+    except ValueError as error:
+        raise SqlError("query", f"since: {error}") from None
+
+
+def _for_python(error: SqlError) -> SqlError:
+    """Mistakes in a query quote it, and stay as they are."""
+    return SqlError(error.kind, error.text if error.kind == "query" else with_arguments(error.text))
+
+
+def _warner(depth: int) -> Callable[[str], None]:
+    """Scans run on DuckDB's threads, so the user's line, `depth` calls above, is noted now. Every query warns, also with the same text."""
+    frame = sys._getframe(depth)
+    file = frame.f_code.co_filename
+    line = frame.f_lineno
+    return lambda text: warnings.warn_explicit(text, SqlWarning, file, line)

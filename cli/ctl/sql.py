@@ -1,0 +1,95 @@
+"""`kraft-ctl sql`: queries over topics."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from cli.ctl.command import RECORDS, Answer, Session, command
+from cli.ctl.exits import CommandError, Exit, reading, usage
+
+if TYPE_CHECKING:
+    from chronik._sql.window import Window
+
+FORMATS = ("text", "csv", "json")
+_FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, csv, or json with one object a line.")]
+_FLAGS = tuple(one.replace(annotation=_FormatFlag) if one.name == "output_format" else one for one in RECORDS)
+
+
+def add_to(app: typer.Typer) -> None:
+    """Add the commands to the top level."""
+    command(app, "sql", _FLAGS, FORMATS)(sql)
+    command(app, "client-settings", RECORDS, hidden=True)(client_settings)
+
+
+def sql(
+    session: Session,
+    query: Annotated[str | None, typer.Argument(help="Statements in DuckDB's SQL. Default: the standard input, or a prompt.")] = None,
+    since: Annotated[str | None, typer.Option("--since", help="Only records from a time on: 2026-12-17T09:30, or 30m (ago).")] = None,
+    last: Annotated[int | None, typer.Option("--last", help="Only the newest records of each topic.", min=0)] = None,
+    sample: Annotated[str, typer.Option("--sample", help="Records that determine the columns of JSON without a schema, or all.")] = "4000",
+) -> None:
+    """Query topics as tables.
+
+    Reads the committed records up to the ends at the start, and commits nothing. Exits with 1 if records do not fit the columns, unless the query
+    uses _error or _raw.
+    """
+    from chronik._sql import extra
+
+    missing = extra.missing()
+    if missing is not None:
+        raise CommandError(Exit.FAILED, missing)
+    from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
+    from chronik._sql.engine import Engine
+    from chronik._sql.kafka_source import KafkaSource
+    from cli.ctl.sql_prompt import prompt
+    from cli.ctl.sql_running import run_statements
+
+    window = _window(since, last, sample)
+    settings = session.settings()
+    with session.kafka() as client:
+        with reading("--registry"):
+            registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s)
+        engine = Engine(KafkaSource(client, registry), window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
+        try:
+            if query is None and sys.stdin.isatty():
+                prompt(engine, session.output_format, lambda: _window(since, last, sample))
+                return
+            code = run_statements(engine, _standard_input() if query in (None, "-") else query or "", session.output_format)
+        finally:
+            engine.connection.close()
+    raise typer.Exit(code)
+
+
+def _window(since: str | None, last: int | None, sample: str) -> Window:
+    from chronik._sql.window import Window
+    from cli.ctl.times import local_now, parse_time
+
+    is_number = sample.isascii() and sample.isdigit() and len(sample) < 19 and int(sample) > 0
+    if not is_number and sample.lower() != "all":
+        raise usage(f"--sample is '{sample}', but must be a number of records from 1, or all")
+    return Window(None if since is None else parse_time(since, local_now()), last, int(sample) if is_number else None)
+
+
+def _standard_input() -> str:
+    from chronik._kafka.client.values.lines import read_lines
+
+    with reading("the standard input"):
+        return b"\n".join(line for lines in read_lines(sys.stdin.buffer) for line in lines).decode()
+
+
+def client_settings(session: Session) -> Answer:
+    """Print the `Settings` of `chronik._sql.connecting`, with the secrets of --command-config."""
+    import msgspec
+
+    from cli.ctl.command_config import CommandConfig
+
+    settings = session.settings()
+    client_file = settings.pop("client_file", None)
+    if not client_file:
+        return Answer(settings, ())
+    file = CommandConfig(client_file)
+    login = None if settings.get("user") else msgspec.to_builtins(file.login())
+    return Answer({**settings, "login": login, "tls": None if settings.get("tls_ca") else file.tls_texts()}, ())
