@@ -36,20 +36,9 @@ def rebuild_command(site: Path) -> list[str]:
 
     Both installers would otherwise take the wheel that they have built before: their caches do not know the variables of a build.
     """
-    if _is_from_uv(site):
-        return [*install_command(site), "--no-cache", "--no-deps", "--reinstall"]
-    return [*install_command(site), "--no-cache-dir", "--no-deps", "--force-reinstall"]
-
-
-def install_command(site: Path) -> list[str]:
-    """Return the command that adds packages to the installation in `site`. They are its missing last arguments."""
-    if _is_from_uv(site):
-        return ["uv", "pip", "install", "--python", sys.executable]
-    return [sys.executable, "-m", "pip", "install"]
-
-
-def _is_from_uv(site: Path) -> bool:
-    return _recorded(site, "INSTALLER").strip() == "uv"
+    if _recorded(site, "INSTALLER").strip() == "uv":
+        return ["uv", "pip", "install", "--python", sys.executable, "--no-cache", "--no-deps", "--reinstall"]
+    return [sys.executable, "-m", "pip", "install", "--no-cache-dir", "--no-deps", "--force-reinstall"]
 
 
 def _recorded(site: Path, name: str) -> str:

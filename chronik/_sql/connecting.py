@@ -18,14 +18,13 @@ from typing import Any
 
 import msgspec
 
-import chronik
 from chronik._base.tls import secret_file, tls_context
 from chronik._kafka.client.client import Client
 from chronik._kafka.client.login import Access, Login
 from chronik._kafka.client.login_settings import PASSWORD, read_login
 from chronik._kafka.client.registry import RegistryClient
+from chronik._kafka.client.values.address import LOCAL_CLUSTER, LOCAL_REGISTRY, read_http_service, read_service, shared_path
 from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.services import LOCAL_CLUSTER, LOCAL_REGISTRY, read_http_service, read_service, shared_path
 from chronik._kafka.client.values.text import bare
 from chronik._sql.errors import SqlError
 from chronik._sql.kafka_source import HttpRegistry, KafkaSource
@@ -41,7 +40,6 @@ FLAGS = {
     "context": "--context",
 }
 """By argument. Its variable is CHRONIKCTL_ and its name in upper case."""
-SETTINGS_COMMAND = "client-settings"
 PATIENCE_TIMEOUTS = 3
 """A scan waits so many timeouts: one for a broker that hangs, and the rest for an election."""
 
@@ -123,7 +121,7 @@ def _has_contexts() -> bool:
 
 def _ask_kraft_ctl(given: Mapping[str, str | None]) -> Settings:
     flags = [f"{FLAGS[name]}={value}" for name, value in given.items() if value]
-    command = [sys.executable, "-P", str(Path(chronik.__file__).with_name("ctl.py")), SETTINGS_COMMAND, "--format=json", *flags]
+    command = [sys.executable, "-P", str(Path(__file__).parents[1] / "ctl.py"), "sql", "--print-settings", "--format=json", *flags]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if done.returncode:
         raise SqlError("query", with_arguments(done.stderr.decode(errors="replace").strip().removeprefix("error: ")))

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from importlib.util import find_spec
-from pathlib import Path
-
-from chronik import _origin
 
 REQUIREMENTS = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26"}
 """Those of the extra in pyproject.toml, by module."""
@@ -19,6 +17,7 @@ def missing() -> str | None:
     """
     if all(map(find_spec, REQUIREMENTS)):
         return None
-    command = shlex.join([*_origin.install_command(Path(__file__).parents[2]), *REQUIREMENTS.values()])
+    installer = [sys.executable, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", sys.executable]
+    command = shlex.join([*installer, *REQUIREMENTS.values()])
     with_chronik = "pip install '.[sql]' in a clone, or pip install 'chronik[sql] @ git+URL'"
     return f"SQL needs DuckDB and pyarrow, the extra chronik[sql]. Run: {command} (a new installation gets them by {with_chronik})"

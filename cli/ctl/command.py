@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from chronik._kafka.client.values.services import LOCAL_ADMIN as LOCAL_ADMIN
-from chronik._kafka.client.values.services import LOCAL_CLUSTER as LOCAL_CLUSTER
-from chronik._kafka.client.values.services import LOCAL_REGISTRY
+from chronik._kafka.client.values.address import LOCAL_ADMIN as LOCAL_ADMIN
+from chronik._kafka.client.values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
+from chronik._kafka.client.values.address import LOCAL_REGISTRY
 from chronik._kafka.client.values.text import bare
 from cli.ctl.contexts import addresses_of, with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
@@ -238,7 +238,7 @@ def session_of(flags: Mapping[str, Any], formats: Sequence[str] = FORMATS) -> Se
 
 
 def command(
-    app: typer.Typer, name: str, common: tuple[inspect.Parameter, ...] = KAFKA, formats: Sequence[str] = FORMATS, hidden: bool = False
+    app: typer.Typer, name: str, common: tuple[inspect.Parameter, ...] = KAFKA, formats: Sequence[str] = FORMATS
 ) -> Callable[[Callable[..., Answer | None]], Callable[..., Answer | None]]:
     """Decorator that adds a function to `app` as command `name`, with the `common` flags after its own."""
 
@@ -261,7 +261,7 @@ def command(
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__doc__ = function.__doc__
-        app.command(name, hidden=hidden)(run)
+        app.command(name)(run)
         return function
 
     return add

@@ -19,9 +19,8 @@ _FLAGS = tuple(one.replace(annotation=_FormatFlag) if one.name == "output_format
 
 
 def add_to(app: typer.Typer) -> None:
-    """Add the commands to the top level."""
+    """Add the command to the top level."""
     command(app, "sql", _FLAGS, FORMATS)(sql)
-    command(app, "client-settings", RECORDS, hidden=True)(client_settings)
 
 
 def sql(
@@ -30,12 +29,15 @@ def sql(
     since: Annotated[str | None, typer.Option("--since", help="Only records from a time on: 2026-12-17T09:30, or 30m (ago).")] = None,
     last: Annotated[int | None, typer.Option("--last", help="Only the newest records of each topic.", min=0)] = None,
     sample: Annotated[str, typer.Option("--sample", help="Records that determine the columns of JSON without a schema, or all.")] = "4000",
-) -> None:
+    print_settings: Annotated[bool, typer.Option("--print-settings", hidden=True)] = False,
+) -> Answer | None:
     """Query topics as tables.
 
     Reads the committed records up to the ends at the start, and commits nothing. Exits with 1 if records do not fit the columns, unless the query
     uses _error or _raw.
     """
+    if print_settings:
+        return _settings(session)
     from chronik._sql import extra
 
     missing = extra.missing()
@@ -56,7 +58,7 @@ def sql(
         try:
             if query is None and sys.stdin.isatty():
                 prompt(engine, session.output_format, lambda: _window(since, last, sample))
-                return
+                return None
             code = run_statements(engine, _standard_input() if query in (None, "-") else query or "", session.output_format)
         finally:
             engine.connection.close()
@@ -80,8 +82,8 @@ def _standard_input() -> str:
         return b"\n".join(line for lines in read_lines(sys.stdin.buffer) for line in lines).decode()
 
 
-def client_settings(session: Session) -> Answer:
-    """Print the `Settings` of `chronik._sql.connecting`, with the secrets of --command-config."""
+def _settings(session: Session) -> Answer:
+    """For `chronik.sql`: the `Settings` of `chronik._sql.connecting`, with the secrets of --command-config."""
     import msgspec
 
     from cli.ctl.command_config import CommandConfig
