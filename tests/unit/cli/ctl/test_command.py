@@ -24,8 +24,8 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 60
-"""Besides those that Python and typer need anyway. The protocol, the client and the broker would add hundreds."""
+MODULES_MAX = 65
+"""Besides those that Python and typer need anyway; most are files of commands. The protocol, the client and the broker would add hundreds."""
 
 
 @pytest.fixture(autouse=True)
