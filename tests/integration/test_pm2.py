@@ -22,7 +22,7 @@ COMMANDS = dict(re.findall(r"(?m)^\| (.*?) \| `(pm2 .*)` \|$", PAGE))
 PM2 = shutil.which("pm2") or shutil.which(f"{sys.prefix}/pm2/node_modules/.bin/pm2")
 NO_CALLS_HOME = {"PM2_DISCRETE_MODE": "true", "PM2_DISABLE_VERSION_CHECK": "true"}
 ELECTION_TIMEOUT_MS = 4000
-"""So long that only a hand-over explains new leaders without a timeout in the log."""
+"""So long that a busy machine causes no election. A node that ends without a hand-over causes one at once."""
 
 needs_pm2 = pytest.mark.skipif(PM2 is None, reason="needs pm2: npm install --prefix .venv/pm2 pm2")
 
