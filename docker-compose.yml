@@ -22,6 +22,7 @@ x-environment: &environment
   CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR: "3"
   CHRONIK_SCHEMA_REGISTRY_PORT: "8081"
   CHRONIKCTL_BOOTSTRAP_SERVERS: 127.0.0.1:19092  # the first listener names addresses of the host
+  CHRONIK_ADMIN_TOKEN: ${CHRONIK_ADMIN_TOKEN:-}  # if set, `kraft-ctl --token` can change nodes from anywhere
   CHRONIK_WAL_PROFILE: ${CHRONIK_WAL_PROFILE:-high}
   CHRONIK_LOG: ${CHRONIK_LOG:-info}
 

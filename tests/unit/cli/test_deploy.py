@@ -81,6 +81,11 @@ class TestCompose:
     def test_compose_asks_for_no_limit_that_an_engine_may_refuse(self) -> None:
         assert [name for name, service in SERVICES.items() if "ulimits" in service] == []
 
+    def test_the_nodes_have_no_token_unless_the_user_sets_one(self) -> None:
+        for name, service in SERVICES.items():
+            assert service["environment"]["CHRONIK_ADMIN_TOKEN"] == "${CHRONIK_ADMIN_TOKEN:-}"
+            assert not configured(name).admin.token
+
     def test_published_ports_are_distinct(self) -> None:
         published = [port.split(":")[-2] for service in SERVICES.values() for port in service["ports"]]
         assert len(published) == len(set(published)) == 9
