@@ -57,6 +57,7 @@ class MemorySource:
         self.registry = Registry()
         self.codec = Codec(self.registry)
         self.fetched = 0
+        self._engine = None
 
     def create(self, topic, partitions=1):
         self.partitions[topic] = [Partition() for _ in range(partitions)]
@@ -93,7 +94,8 @@ class MemorySource:
 
     def rows(self, query, **window):
         """Also sets `warnings`."""
-        engine = self.engine(**window)
+        engine = self._engine = self._engine or self.engine()  # a connection of DuckDB costs 50 ms
+        engine.window = Window(**window)
         with engine.running():
             rows = engine.sql(query).fetchall()
         self.warnings = engine.warnings()

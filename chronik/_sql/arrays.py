@@ -39,7 +39,7 @@ def convert(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> tup
     if own == NULL:
         return pa.nulls(len(values), for_sql(column)), {}
     if column == JSON:
-        return _json(values if own == JSON else [json_values.from_typed(one) for one in values]), {}
+        return _json(values, own)
     if types.is_struct(column) and (own == JSON or types.is_struct(own)):
         return _structs(values, own, column)
     if types.is_map(column) and (types.is_map(own) or (own == JSON and column.key_type == pa.string())):
@@ -79,10 +79,10 @@ def own_type(own: pa.DataType, name: str) -> pa.DataType:
 
 def doubles(values: Sequence[Any]) -> list[float | None] | None:
     """JSON numbers and nulls as doubles; None unless all are exact."""
-    text = json_values.encode(values)
     try:
+        text = json_values.encode(values)
         found = _DOUBLES.decode(text)
-    except msgspec.ValidationError:
+    except (msgspec.ValidationError, RecursionError):
         return None
     if json_values.encode(found) == text or not _LONG_NUMBER.search(text):
         return found
@@ -142,9 +142,18 @@ def _of_parents(containers: Sequence[Any], problems: Problems) -> Problems:
 # -- single values ------------------------------------------------------------------------------------------------
 
 
-def _json(values: Sequence[Any]) -> pa.Array:
-    texts = [None if one is None else json_values.encode(one) for one in values]
-    return pa.ExtensionArray.from_storage(JSON, pa.array(texts, pa.binary()).cast(pa.string()))
+def _json(values: Sequence[Any], own: pa.DataType) -> tuple[pa.Array, Problems]:
+    is_typed = own != JSON
+    texts = [None if one is None else _json_text(one, is_typed) for one in values]
+    problems = {index: ": it is nested too deeply" for index, one in enumerate(values) if one is not None and texts[index] is None}
+    return pa.ExtensionArray.from_storage(JSON, pa.array(texts, pa.binary()).cast(pa.string())), problems
+
+
+def _json_text(value: Any, is_typed: bool) -> bytes | None:
+    try:
+        return json_values.encode(json_values.from_typed(value) if is_typed else value)
+    except RecursionError:
+        return None
 
 
 def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
@@ -255,7 +264,7 @@ def _one_by_one(values: Sequence[Any], column: pa.DataType, exact: Callable[[Any
 
 
 def _misfit(value: Any, column: pa.DataType) -> str:
-    text = json_values.encode(json_values.from_typed(value)).decode()
+    text = (_json_text(value, is_typed=True) or b"a deeply nested value").decode()
     shown = text if len(text) <= SHOWN_CHARS else f"{text[:SHOWN_CHARS]}…"
     return f": {shown} does not fit the type {_type_name(column)}"
 

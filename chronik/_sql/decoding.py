@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Literal, NamedTuple
 
 from chronik._sql.arrays import Problems
+from chronik._sql.json_schema import JsonSchema
 from chronik._sql.json_values import DECODE_ERRORS
 from chronik._sql.protobuf import ProtobufSchema, position_of
 from chronik._sql.records import Records, read_headers
@@ -106,7 +108,9 @@ def _by_message(framed: Framed, problems: Problems) -> dict[bytes, tuple[list[in
 
 
 def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes], wanted: Collection[str] | None, problems: Problems) -> Group:
-    decoder = writer.decoder(wanted)
+    is_json = isinstance(writer, JsonSchema)
+    skips_damage = is_json and wanted is not None and not is_utf8(b"\n".join(bodies))  # the text of a skipped field is not checked
+    decoder = writer.decoder(None if skips_damage else wanted)
     try:
         return _only_objects(Group(writer, indexes, list(map(decoder, bodies))), problems)
     except DECODE_ERRORS:
@@ -115,7 +119,7 @@ def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes],
     values = []
     for index, body in zip(indexes, bodies, strict=True):
         try:
-            values.append(decoder(body))
+            values.append(decoder(body.removeprefix(BOM_UTF8) if is_json else body))
             decoded.append(index)
         except DECODE_ERRORS as error:
             problems[index] = ": it is not a JSON object" if writer is PLAIN_JSON else f": {error}"
@@ -129,3 +133,11 @@ def _only_objects(group: Group, problems: Problems) -> Group:
     pairs = list(zip(group.indexes, group.values, strict=True))
     problems |= {index: ": it is not a JSON object" for index, value in pairs if type(value) is not dict}
     return Group(group.writer, [index for index, value in pairs if type(value) is dict], [value for _, value in pairs if type(value) is dict])
+
+
+def is_utf8(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True

@@ -9,7 +9,7 @@ from functools import reduce
 import pyarrow as pa
 
 from chronik._sql.arrays import Problems
-from chronik._sql.decoding import Framed, Part, decode, split_by_schema
+from chronik._sql.decoding import Framed, Part, decode, is_utf8, split_by_schema
 from chronik._sql.errors import SqlError
 from chronik._sql.json_schema import JsonSchema
 from chronik._sql.protobuf import ProtobufMessage, ProtobufSchema
@@ -94,7 +94,8 @@ class Inference:
 
     def form(self) -> Form:
         is_enough = self._decoded == self._count if self._part == "key" else 2 * self._decoded >= self._count
-        declared = self._declared() if self._decoded_framed or not self._count else []
+        has_no_values = self._part == "value" and not self._count
+        declared = self._declared() if self._decoded_framed or has_no_values else []
         is_declared = bool(declared) and self._part == "value"
         writers = [*declared, *self._seen]
         if writers and (is_enough or is_declared):
@@ -140,8 +141,4 @@ def _in_order_of(declared: pa.DataType, inferred: pa.DataType) -> pa.DataType:
 
 
 def _is_text(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return not _CONTROL.search(data)
+    return is_utf8(data) and not _CONTROL.search(data)

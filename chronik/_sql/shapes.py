@@ -16,6 +16,8 @@ from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, decimal
 FIELDS_MAX = 200
 TOP_FIELDS_MAX = 2000
 """An object with more names uses them as data, and is JSON."""
+NESTED_FIELDS_MAX = 1000
+"""The same, for the names at all levels of a nested object."""
 SCALE_MIN = 9
 """A decimal gets at least so many digits after the point if there is room, for values after the sample."""
 _INT64 = range(-(1 << 63), 1 << 63)
@@ -106,7 +108,7 @@ class Shape:
             self._scale = scale
 
     def type(self) -> pa.DataType:
-        if self._is_open:
+        if self._is_open or (self._depth and self._size() > NESTED_FIELDS_MAX):
             return JSON
         if not self.kinds:
             return NULL
@@ -123,6 +125,10 @@ class Shape:
         if self.kinds <= {int, Literal}:
             return pa.float64() if self._fits_double else self._decimal()
         return JSON
+
+    def _size(self) -> int:
+        inner = [*self._fields.values(), *filter(None, [self._item])]
+        return 1 if self._is_open else 1 + sum(one._size() for one in inner)
 
     def _decimal(self) -> pa.DataType:
         has_room = self._whole_digits + SCALE_MIN < DIGITS_MAX

@@ -75,11 +75,11 @@ class Table:
     def _scan(self, names: list[str], condition: Filter | None) -> Iterator[pa.RecordBatch]:
         needed = list(dict.fromkeys([*names, *(condition.columns if condition else ())])) or ["_partition"]
         is_on_position = condition is not None and condition.columns <= POSITION.keys()
-        is_filtered_first = is_on_position and not set(needed) <= POSITION.keys()
+        may_filter_first = is_on_position and not set(needed) <= POSITION.keys()
         misfits = Misfits(self.name, 0, "")
         for records in self._read(condition):
-            if condition is not None and is_filtered_first:
-                records = self._matching(records, condition)
+            matching = self._matching(records, condition) if records and condition is not None and may_filter_first else None
+            records = records if matching is None else matching
             if not records:
                 continue
             batch, errors = self._columns.convert(records, needed)
@@ -88,7 +88,7 @@ class Table:
                 first = misfits.first or f"partition {records.partitions[row]}, offset {records.offsets[row]}: {errors[row]}"
                 misfits = Misfits(self.name, misfits.count + len(errors), first)
                 self._report.count(misfits, is_hidden="_error" not in needed and "_raw" not in needed)
-            batches = [batch] if condition is None or is_filtered_first else pa.table(batch).filter(condition.expression).to_batches()
+            batches = [batch] if condition is None or matching is not None else pa.table(batch).filter(condition.expression).to_batches()
             yield from (one.select(names) for one in batches if one.num_rows)
 
     def _read(self, condition: Filter | None) -> Iterator[Records]:
@@ -105,11 +105,12 @@ class Table:
             has_older = earliest_ms > 0 and min(records.timestamps) < earliest_ms
             yield records.select([one >= earliest_ms for one in records.timestamps]) if has_older else records
 
-    def _matching(self, records: Records, condition: Filter) -> Records:
-        if not records:
-            return records
-        positions = pa.table(self._columns.convert(records, list(POSITION)).batch)
-        rows = positions.append_column("row", pa.arange(0, len(records))).filter(condition.expression)["row"]
+    def _matching(self, records: Records, condition: Filter) -> Records | None:
+        """Applies a filter on the position, so that only the values of these records are decoded. None if it would hide a misfit."""
+        positions, errors = self._columns.convert(records, list({"_offset", *condition.columns}))
+        if errors:
+            return None
+        rows = pa.table(positions).append_column("row", pa.arange(0, len(records))).filter(condition.expression)["row"]
         if len(rows) == len(records):
             return records
         wanted = set(rows.to_pylist())

@@ -12,7 +12,11 @@ from chronik._kafka.client import exact_json
 from chronik._kafka.records.batch import LOG_APPEND_TIME_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batch
+from chronik._sql.link import Link
 from chronik._sql.records import Records, read_headers
+from chronik._sql.report import Report
+from chronik._sql.table import Table
+from chronik._sql.window import Window
 from gateway.registry.errors import DataError
 from tests.examples import examples
 from tests.memory_source import MemorySource
@@ -24,8 +28,8 @@ def integer(rng, bits):
     return rng.choice([0, -1, 64, rng.randrange(-(1 << bits - 1), 1 << bits - 1), (1 << bits - 1) - 1, -(1 << bits - 1)])
 
 
-def scan(source, **window):
-    return source.engine(**window).table("t").reader().read_all()
+def scan(source, names=None, **window):
+    return Table(Link(source), Report(), "t", Window(**window)).reader(names).read_all()
 
 
 @pytest.mark.parametrize("seed", range(examples(100)))
@@ -115,7 +119,7 @@ def test_evolving_avro_is_decoded_as_by_the_codec(seed):
             wanted = versions[decoded.schema.id][1](decoded.value) if decoded else {}
             assert {name: row[name] for name in names} == dict.fromkeys(names) | wanted
     some = rng.sample(names, 2)
-    assert str(source.engine(sample=4).table("t").reader(some).read_all().to_pylist()) == str(table.select(some).to_pylist())
+    assert str(scan(source, some, sample=4).to_pylist()) == str(table.select(some).to_pylist())
 
 
 # -- Protobuf -----------------------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+import warnings
 from datetime import timedelta
 from pathlib import Path
 
@@ -107,6 +108,9 @@ def test_python_warns_of_what_is_missing(node):
     with pytest.warns(chronik.SqlWarning, match="offset 1: value: it is not a JSON object") as caught:
         assert node.sql("select sum(n) from sql.odd").fetchall() == [(1,)]
     assert caught[0].filename == __file__
+    with warnings.catch_warnings(), pytest.raises(duckdb.Error, match="it is not a JSON object"):
+        warnings.simplefilter("error", chronik.SqlWarning)
+        node.sql("select sum(n) from sql.odd").fetchall()
     with pytest.warns(chronik.SqlWarning, match="no schema registry is known"):
         chronik.sql(f"from {TOPIC}", bootstrap_servers=node.bootstrap_servers)
 

@@ -93,12 +93,26 @@ def test_a_field_after_the_sample_is_reported_and_a_whole_sample_finds_it(source
     assert source.rows("select a.x[1].z from t where _offset = 10", sample=None) == [(2,)]
 
 
-@pytest.mark.parametrize("odd", [b"", b"text", b"17", b"[1]", b'{"a": 1} {"a": 2}', b'{"a": NaN}', b"[" * 100_000, b"\0\0\0\0\x09x"], ids=len)
+@pytest.mark.parametrize(
+    "odd", [b"", b"text", b"17", b"[1]", b'{"a": 1} {"a": 2}', b'{"a": NaN}', b'{"a": 2, "b": "\xff"}', b"[" * 100_000, b"\0\0\0\0\x09x"], ids=len
+)
 def test_a_record_that_is_no_object_is_a_row_with_its_bytes(source, odd):
     source.produce("t", {"a": 1}, odd, {"a": 3})
     assert source.rows("select a, _raw.value, _tombstone from t") == [(1, None, False), (None, odd, False), (3, None, False)]
     assert source.rows("select sum(a) from t") == [(4,)]
     assert len(source.warnings) == 1
+
+
+def test_a_byte_order_mark_is_ignored(source):
+    source.produce("t", b'\xef\xbb\xbf{"a": 1}')
+    assert source.rows("select a from t") == [(1,)]
+
+
+def test_no_depth_of_a_value_ends_the_query(source):
+    deep = [b'{"any": %s, "n": %s, "x": %s}' % ((b"[" * depth + b"]" * depth,) * 3) for depth in range(400, 1100, 3)]
+    usual = [{"any": None, "n": 1, "x": 0.5}] * 10
+    source.produce("t", *usual, *deep, *usual)
+    assert source.rows("select count(*), count(_error) from t", sample=4) == [(20 + len(deep), len(deep))]
 
 
 def test_text_and_bytes_are_one_column(source):
@@ -124,7 +138,8 @@ def test_names_that_sql_cannot_tell_apart_get_a_number(source, reverse):
 
 def test_an_object_whose_names_are_data_is_json(source):
     source.produce("t", *({"by_user": {f"user{number}": number}} for number in range(300)))
-    assert types_of(source)["by_user"] == "JSON"
+    source.produce("t", *({"by_both": {f"user{number % 50}": {f"item{number}": 1}}} for number in range(1500)))
+    assert [types_of(source)[name] for name in ("by_user", "by_both")] == ["JSON", "JSON"]
     assert source.rows("select sum((by_user ->> 'user7')::int) from t") == [(7,)]
 
 
@@ -132,6 +147,8 @@ def test_a_timestamp_that_is_no_time_is_reported(source):
     source.append("t", [Record(0, time, None, b"x") for time in (5, -1, 1_800_000_000_000_000_000)])
     error = "timestamp: 1800000000000000000 is not a time in ms"
     assert source.rows("select epoch_ms(_timestamp), _error from t") == [(5, None), (None, None), (None, error)]
+    assert source.rows("select _value from t where _timestamp > to_timestamp(1)") == []
+    assert error in source.warnings[0]
 
 
 def test_latest_has_the_newest_record_of_each_key_without_deleted_keys(source):

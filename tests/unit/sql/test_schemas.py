@@ -98,7 +98,7 @@ message Order {
 }"""
 
 
-def test_protobuf_with_imports_and_a_message_that_is_not_the_first(source):
+def test_protobuf_with_imports_and_a_message_that_is_not_the_first(source, tmp_path):
     source.register("address", "PROTOBUF", 'syntax = "proto3"; package shop; message Address { string city = 1; }')
     full = {"id": 2**64 - 1, "state": "PAID", "count": 0, "made": "1970-01-01T00:00:01.000000002Z", "note": "n", "more": {"a": [True]}}
     full |= {"price": {"value": "B88=", "scale": 2}, "home": {"city": "Ulm"}, "names": {"1": "a"}, "parts": [{"id": 3}]}
@@ -108,6 +108,8 @@ def test_protobuf_with_imports_and_a_message_that_is_not_the_first(source):
         (2**64 - 1, "PAID", 0, "1970-01-01 00:00:01.000000002+00", "n", '{"a":[true]}', "19.99", {"city": "Ulm"}, {1: "a"}, "3", None),
         (0, "NEW", None, None, None, None, None, None, {}, None, None),
     ]
+    assert source.rows("select year(made) from t where made between '1970-01-01 00:00:01Z' and now()") == [(1970,)]
+    assert len(source.rows(f"copy t to '{tmp_path}/t.parquet'; from '{tmp_path}/t.parquet'")) == len(source.rows("from t")) == 2
 
 
 def test_protobuf_fields_that_the_schema_lacks_are_reported(source):
