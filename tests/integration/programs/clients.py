@@ -12,6 +12,8 @@ from typing import Protocol
 from tests.integration.programs.journal import Member, Row
 
 SESSION_TIMEOUT_MS = 12_000
+STATIC_SESSION_TIMEOUT_MS = 240_000
+"""A static member stays away until the slowest library has come to the kill, and must not expire meanwhile."""
 HEARTBEAT_MS = 300
 TRANSACTION_TIMEOUT_MS = 20_000
 STUCK_SECONDS = 4.0
@@ -40,6 +42,10 @@ class Reading:
     strategy: str = "range"
     instance: str | None = None
     read_committed: bool = False
+
+    @property
+    def session_timeout_ms(self) -> int:
+        return STATIC_SESSION_TIMEOUT_MS if self.instance else SESSION_TIMEOUT_MS
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,6 @@ from aiokafka.errors import CommitFailedError, IllegalGenerationError, KafkaErro
 from tests.integration.programs.clients import (
     HEARTBEAT_MS,
     PATIENCE_SECONDS,
-    SESSION_TIMEOUT_MS,
     TRANSACTION_TIMEOUT_MS,
     AbortableError,
     FencedError,
@@ -88,7 +87,7 @@ class AioReader:
             group_instance_id=self._reading.instance,
             auto_offset_reset="earliest",
             enable_auto_commit=False,
-            session_timeout_ms=SESSION_TIMEOUT_MS,
+            session_timeout_ms=self._reading.session_timeout_ms,
             heartbeat_interval_ms=HEARTBEAT_MS,
             partition_assignment_strategy=[ASSIGNORS[self._reading.strategy]],
             isolation_level="read_committed" if self._reading.read_committed else "read_uncommitted",

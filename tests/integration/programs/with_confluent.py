@@ -11,7 +11,6 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from tests.integration.programs.clients import (
     HEARTBEAT_MS,
     PATIENCE_SECONDS,
-    SESSION_TIMEOUT_MS,
     TRANSACTION_TIMEOUT_MS,
     AbortableError,
     FencedError,
@@ -73,7 +72,7 @@ class ConfluentReader:
                 "group.id": reading.group,
                 "auto.offset.reset": "earliest",
                 "enable.auto.commit": False,
-                "session.timeout.ms": SESSION_TIMEOUT_MS,
+                "session.timeout.ms": reading.session_timeout_ms,
                 "heartbeat.interval.ms": HEARTBEAT_MS,
                 "partition.assignment.strategy": reading.strategy,
                 "isolation.level": "read_committed" if reading.read_committed else "read_uncommitted",

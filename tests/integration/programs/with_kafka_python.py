@@ -27,7 +27,6 @@ from kafka.structs import OffsetAndMetadata
 from tests.integration.programs.clients import (
     HEARTBEAT_MS,
     PATIENCE_SECONDS,
-    SESSION_TIMEOUT_MS,
     STUCK_SECONDS,
     TRANSACTION_TIMEOUT_MS,
     AbortableError,
@@ -75,7 +74,7 @@ class KafkaPythonReader:
             group_instance_id=reading.instance,
             auto_offset_reset="earliest",
             enable_auto_commit=False,
-            session_timeout_ms=SESSION_TIMEOUT_MS,
+            session_timeout_ms=reading.session_timeout_ms,
             heartbeat_interval_ms=HEARTBEAT_MS,
             partition_assignment_strategy=[ASSIGNORS[reading.strategy]],
             isolation_level="read_committed" if reading.read_committed else "read_uncommitted",
