@@ -234,6 +234,7 @@ class NetworkConfig:
         Kind.MS, 2_000, "Nodes ask each other for their health so often; in large clusters up to five times rarer.", 500, 60_000
     )
     keepalive_timeout_ms: int = key(Kind.MS, 5_000, "Time without a response to a ping after which the connection is closed.", 100, 3_600_000)
+    compression: str = key(Kind.TEXT, "none", "Compression of the records that this node sends to others, for slow links.", choices=("none", "zstd"))
     tls_mode: str = key(Kind.TEXT, "require", "accept, then prefer: steps on the way to TLS.", choices=("accept", "prefer", "require"))
     tls: TlsConfig | None = None
     peers: Peers | None = None

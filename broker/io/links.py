@@ -43,6 +43,8 @@ class Transport(Network, Protocol):
 
     def serve(self, method: str, handler: Method, open_to_joiners: bool = False) -> None: ...
 
+    def saved_bytes(self) -> int: ...
+
     async def call(self, node: int | str, method: str, payload: bytes, timeout_ms: int | None = None) -> bytes: ...
 
 
@@ -68,6 +70,7 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         snapshot_chunk_bytes=config.raft.max_snapshot_chunk_size_bytes,
         keepalive_time_ms=network.keepalive_interval_ms,
         keepalive_timeout_ms=network.keepalive_timeout_ms,
+        compresses=network.compression == "zstd",
         **_credentials(network),
     )
     return GrpcNetwork(NodeIdentity(b"", config.node_id, incarnation), settings, random, fatal)
@@ -170,6 +173,10 @@ class Links:
     async def stop(self) -> None:
         if self._network is not None:
             await self._network.stop()
+
+    def saved_bytes(self) -> int:
+        """The bytes that compression has saved in the messages to other nodes."""
+        return self._network.saved_bytes() if self._network is not None else 0
 
     # raft.api.Network
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
@@ -17,15 +18,18 @@ import grpc
 from chronik._base.address import split_address
 from raft.api import Lane
 from raft.transport.channels import open_channel
+from raft.transport.compression import Compressor
 from raft.transport.login import ChannelLogin
 from raft.transport.options import (
     EXCHANGE_METHOD,
     KEY_CLUSTER,
+    KEY_COMPRESSION,
     KEY_INCARNATION,
     KEY_LANE,
     KEY_SENDER,
     KEY_TARGET,
     OUTDATED_STATUS,
+    ZSTD,
     NetworkConfig,
     UnreachableError,
 )
@@ -64,7 +68,7 @@ def _is_refusal(error: OSError) -> bool:
 class PeerLink:
     """Our connection to one peer on one lane. Its only task is `run`: connect, serve, report the loss, wait, reconnect."""
 
-    __slots__ = ("_address", "_attempt", "_complaint", "_config", "_lane", "_peer", "_registry", "_rng")
+    __slots__ = ("_address", "_attempt", "_complaint", "_compresses", "_config", "_lane", "_peer", "_registry", "_rng")
 
     def __init__(self, registry: Registry, config: NetworkConfig, rng: Random, peer: int, lane: Lane, address: str) -> None:
         self._registry = registry
@@ -73,6 +77,7 @@ class PeerLink:
         self._peer = peer
         self._lane = lane
         self._address = address
+        self._compresses = config.compresses and lane is Lane.DATA
         self._attempt = 0
         self._complaint = ""
 
@@ -133,7 +138,7 @@ class PeerLink:
             session = Session(self._peer, self._lane, True, incarnation, self._config.queue_bytes(self._lane))
             self._complaint = ""
             self._registry.opened(session)
-            reason = await session.run(call.read, call.write, self._registry.receiver(session))
+            reason = await session.run(call.read, self._writer(call.write, answer), self._registry.receiver(session))
             self._registry.closed(session)
             call.cancel()
             refused = await self._refuses_now()
@@ -144,6 +149,15 @@ class PeerLink:
             if session is not None:
                 self._registry.lost(session, "the connection is closed, because the peer was removed or has a new address", False)
             await channel.close(None)
+
+    def _writer(self, write: Callable[[bytes], Awaitable[None]], answer: Any) -> Callable[[bytes], Awaitable[None]]:
+        """Compress only if the peer has agreed to it in its initial metadata, `answer`."""
+        if not self._compresses:
+            return write
+        if answer.get(KEY_COMPRESSION) != ZSTD:
+            logger.warning("entries for node %d are not compressed, because it runs a release before 0.4.0; upgrade it", self._peer)
+            return write
+        return Compressor(write, self._registry.count_saved).write
 
     def _refused(self, code: grpc.StatusCode, details: str | None) -> str:
         if code is OUTDATED_STATUS:
@@ -167,4 +181,5 @@ class PeerLink:
             (KEY_TARGET, str(self._peer)),
             (KEY_INCARNATION, str(identity.incarnation)),
             (KEY_LANE, str(int(self._lane))),
+            *([(KEY_COMPRESSION, ZSTD)] if self._compresses else []),
         )

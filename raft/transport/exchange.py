@@ -7,7 +7,18 @@ from typing import Any
 import grpc
 
 from raft.api import Lane
-from raft.transport.options import KEY_CLUSTER, KEY_INCARNATION, KEY_LANE, KEY_SENDER, KEY_TARGET, OUTDATED_STATUS, NetworkConfig
+from raft.transport.compression import Decompressor
+from raft.transport.options import (
+    KEY_CLUSTER,
+    KEY_COMPRESSION,
+    KEY_INCARNATION,
+    KEY_LANE,
+    KEY_SENDER,
+    KEY_TARGET,
+    OUTDATED_STATUS,
+    ZSTD,
+    NetworkConfig,
+)
 from raft.transport.registry import Registry
 from raft.transport.session import Session
 
@@ -44,14 +55,16 @@ class ExchangeService:
             status = OUTDATED_STATUS if registry.is_outdated(cluster_id) else grpc.StatusCode.FAILED_PRECONDITION
             await context.abort(status, refusal)
             return
-        reason = await self._serve(context, sender, lane, incarnation)
+        reason = await self._serve(context, sender, lane, incarnation, metadata.get(KEY_COMPRESSION) == ZSTD)
         await context.abort(grpc.StatusCode.UNAVAILABLE, reason)
 
-    async def _serve(self, context: Any, sender: int, lane: Lane, incarnation: int) -> str:
+    async def _serve(self, context: Any, sender: int, lane: Lane, incarnation: int, compressed: bool) -> str:
         registry = self._registry
         identity = registry.identity
+        agreed = [(KEY_COMPRESSION, ZSTD)] if compressed else []
+        read = Decompressor(context.read).read if compressed else context.read
         try:
-            await context.send_initial_metadata(((KEY_SENDER, str(identity.node)), (KEY_INCARNATION, str(identity.incarnation))))
+            await context.send_initial_metadata(((KEY_SENDER, str(identity.node)), (KEY_INCARNATION, str(identity.incarnation)), *agreed))
         except grpc.aio.BaseError as error:
             return f"the caller has disconnected: {error}"
         try:
@@ -64,7 +77,7 @@ class ExchangeService:
             registry.opened(session)
             reason = "the connection was lost"
             try:
-                reason = await session.run(context.read, context.write, registry.receiver(session))
+                reason = await session.run(read, context.write, registry.receiver(session))
             finally:
                 # If a new session has replaced this one, it has reported the loss.
                 if registry.incoming[lane].get(sender) is session:

@@ -239,6 +239,10 @@ class GrpcNetwork:
         tables = (*self._registry.outgoing, *self._registry.incoming)
         return [(s.peer, s.lane, s.outgoing, s.incarnation, s.queued_bytes) for table in tables for s in table.values()]
 
+    def saved_bytes(self) -> int:
+        """The bytes that compression has saved in the messages that this node has sent."""
+        return self._registry.saved_bytes
+
     def _dial(self) -> None:
         registry = self._registry
         if registry.handler is None or not registry.identity.cluster_id or registry.stopping:

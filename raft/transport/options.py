@@ -28,6 +28,8 @@ KEY_SENDER = "chronik-sender"
 KEY_TARGET = "chronik-target"
 KEY_INCARNATION = "chronik-incarnation"
 KEY_LANE = "chronik-lane"
+KEY_COMPRESSION = "chronik-compression"
+ZSTD = "zstd"
 KEY_PROOF = "chronik-proof-bin"
 
 
@@ -80,6 +82,7 @@ class NetworkConfig:
     backoff_max_ms: int = 1000
     data_queue_bytes: int = 64 << 20
     control_queue_bytes: int = 8 << 20
+    compresses: bool = False  # the requests of our data sessions
     channel_credentials: grpc.ChannelCredentials | None = None
     server_credentials: grpc.ServerCredentials | None = None
     accepts_plain: bool = False  # in spite of `server_credentials`, `passwords` and `certificate_refusal`

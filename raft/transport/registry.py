@@ -32,7 +32,7 @@ def outdated_text(node: int) -> str:
 class Registry:
     """`fatal(error)` is called with errors that no peer has caused."""
 
-    __slots__ = ("_incarnations", "_refused", "fatal", "handler", "identity", "incoming", "outgoing", "removed", "stopping")
+    __slots__ = ("_incarnations", "_refused", "fatal", "handler", "identity", "incoming", "outgoing", "removed", "saved_bytes", "stopping")
 
     def __init__(self, identity: NodeIdentity, fatal: Callable[[BaseException], None]) -> None:
         self.identity = identity
@@ -40,6 +40,7 @@ class Registry:
         self.handler: NetworkHandler | None = None
         self.removed: frozenset[int] = frozenset()
         self.stopping = False
+        self.saved_bytes = 0  # by compression, in all sessions since the start
         self.outgoing: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
         self.incoming: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
         self._incarnations: dict[int, int] = {}
@@ -136,6 +137,9 @@ class Registry:
         logger.log(_LEVEL[session.lane], "session %s node %d lost, lane=%s: %s%s", _DIRECTION[session.outgoing], session.peer, lane, reason, suffix)
         if self.handler is not None:
             self.handler.on_session_lost(session.peer, session.lane, session.outgoing, refused)
+
+    def count_saved(self, size_bytes: int) -> None:
+        self.saved_bytes += size_bytes
 
     def receiver(self, session: Session) -> Receive:
         """The function that receives the messages of `session`."""

@@ -99,6 +99,8 @@ class Session:
         while True:
             try:
                 data = await read()
+            except WireError as error:
+                return self._malformed(error)
             except grpc.aio.AioRpcError as error:
                 return f"{error.code().name}: {error.details()}"
             except (grpc.aio.BaseError, asyncio.InvalidStateError) as error:
@@ -110,9 +112,12 @@ class Session:
             try:
                 receive(self.peer, self.lane, memoryview(data))
             except WireError as error:
-                logger.warning("closing the %s session of node %d, because it sent a malformed message: %s", self.lane.name.lower(), self.peer, error)
-                return f"malformed message: {error}"
+                return self._malformed(error)
             del data  # frees the message now, not when the next one arrives
+
+    def _malformed(self, error: WireError) -> str:
+        logger.warning("closing the %s session of node %d, because it sent a malformed message: %s", self.lane.name.lower(), self.peer, error)
+        return f"malformed message: {error}"
 
     async def _write(self, write: Callable[[bytes], Awaitable[None]]) -> str:
         loop = asyncio.get_running_loop()

@@ -49,6 +49,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
         yield from _meta(base.node_id, member.meta_group, health.followers() if leader_id == base.node_id else {})
     snapshot_size = member.meta.snapshot_size if member is not None else 0
     yield gauge("chronik_raft_snapshot_size_bytes", "Size of the newest metadata snapshot.", snapshot_size)
+    yield counter("chronik_raft_compression_saved_bytes_total", "Bytes that compression between nodes has saved.", base.links.saved_bytes())
     yield histogram("chronik_raft_append_latency_ms", "Time from handing a flush to the disk until it is durable.", base.flush_ms)
     yield histogram(
         "chronik_wal_fsync_latency_seconds", "Time from handing a flush to the disk until it is durable, in seconds.", base.flush_ms, _MS_TO_SECONDS

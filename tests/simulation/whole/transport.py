@@ -85,6 +85,9 @@ class SimTransport(Port):
     def serve(self, method: str, handler: Any, open_to_joiners: bool = False) -> None:
         self.server.serve(method, handler, open_to_joiners)
 
+    def saved_bytes(self) -> int:
+        return 0
+
     def set_incarnation(self, incarnation: int) -> None:
         self.registry.identity = self.registry.identity._replace(incarnation=incarnation)
 

@@ -72,7 +72,7 @@ def node(tmp_path):
         settings={"replica.lag.time.max.ms": 1000},
         image=lambda: node.image,
         leaders=Leaders(),
-        links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}),
+        links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}, saved_bytes=lambda: 4096),
         directory=str(tmp_path),
         files=SimpleNamespace(free_bytes=lambda path: node.free_bytes),
         tasks=SimpleNamespace(spawn=None),
