@@ -27,6 +27,7 @@ import psutil
 
 from benchmarks.client.wire import leaders
 from benchmarks.context import Context, Phase, WorkloadError
+from benchmarks.cpu_limit import CpuLimit
 from benchmarks.ports import free_base
 from benchmarks.processes import Children
 from benchmarks.results import FOLDER
@@ -36,8 +37,6 @@ from benchmarks.systems.processes import ProcessSystem
 from benchmarks.workloads.base import Values, medians, rates
 from broker.config import NetworkConfig, RaftConfig
 
-CGROUPS = Path("/sys/fs/cgroup")
-PERIOD_US = 100_000
 PHASES = ("produce", "fetch")
 PARTITIONS_PER_BROKER = 4
 SETTLE_SECONDS = 3.0
@@ -83,28 +82,6 @@ class Workers(Chronik):
         if self.pids():
             self.stop_node(1)  # the workers would survive a kill -9 of their supervisor
         super().stop()
-
-
-class CpuLimit:
-    """A control group (version 1 or 2) whose processes may together use `percent` of a core."""
-
-    def __init__(self, name: str, percent: float) -> None:
-        unified = (CGROUPS / "cgroup.controllers").is_file()
-        self._path = (CGROUPS if unified else CGROUPS / "cpu") / name
-        self._path.mkdir(exist_ok=True)
-        quota = int(PERIOD_US * percent / 100)
-        if unified:
-            (self._path / "cpu.max").write_text(f"{quota} {PERIOD_US}")
-        else:
-            (self._path / "cpu.cfs_period_us").write_text(str(PERIOD_US))
-            (self._path / "cpu.cfs_quota_us").write_text(str(quota))
-
-    def add(self, pid: int) -> None:
-        (self._path / "cgroup.procs").write_text(str(pid))
-
-    def remove(self) -> None:
-        """Remove the group. Its processes must have ended."""
-        self._path.rmdir()
 
 
 @contextmanager

@@ -301,12 +301,12 @@ class RaftGroup:
         else:
             self._context.disk.submit_read(job, finished)
 
-    def is_caught_up(self, replica: int) -> bool:
-        """Leader: whether the member held everything within the last election timeout."""
+    def is_caught_up(self, replica: int, slack_ms: int = 0) -> bool:
+        """Leader: whether the member held everything within the last election timeout, and `slack_ms` more."""
         if self.core.progress[replica].match_index >= self.log.last_index:
             return True
         reached = self.at_end.get(replica)
-        return reached is not None and reached[2] >= max(0, self._context.clock.now_ms() - self._context.timing.election_timeout_min)
+        return reached is not None and reached[2] >= max(0, self._context.clock.now_ms() - self._context.timing.election_timeout_min - slack_ms)
 
     def dispensable(self, since_ms: int) -> list[int]:
         """Leader: the members that have not held all entries since `since_ms`. If the group cannot commit without the voters among them, only the

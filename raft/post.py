@@ -74,6 +74,7 @@ class Post:
         self._schedule_turn = context.schedule_turn
         self._slack = context.slack
         self._timer_set = False
+        self._holding_back = False  # see `hold_back_appends`
         self._news: dict[GroupId, LeaderNews] = {}  # announcements of the groups that we lead
         # Waiting unary calls, by group, calling replica and type of the response.
         self._asked: dict[tuple[GroupId, int, MessageType], list[Callable[[Message], None]]] = {}
@@ -136,9 +137,14 @@ class Post:
                 self._send_data(peer, messages, size)
                 if size > TRAVELLING_BYTES_MAX:
                     peer.large_number = peer.data_sent
-            echo = peer.data_flushed if peer.data_flushed != peer.data_echoed else 0
+            echo = peer.data_flushed if peer.data_flushed != peer.data_echoed and not self._holding_back else 0
             if (echo or answers[DATA]) and ready(peer.node, DATA, False) and self._send_answers(peer, DATA, echo):
                 peer.data_echoed = echo or peer.data_echoed
+
+    def hold_back_appends(self, hold: bool) -> None:
+        """While `hold`, confirm no data messages, so that peers soon send no more. Entries that have arrived are acknowledged as usual."""
+        self._holding_back = hold
+        self._schedule_turn()
 
     def _may_send_data(self, peer: Peer) -> bool:
         """Further messages to a distant peer leave at most once a millisecond, so that they last for the whole round trip."""
@@ -199,7 +205,7 @@ class Post:
         """Send appends in messages of limited size; a larger entry is sent alone. Our responses to the peer are sent with the first message."""
         waiting = peer.answers[DATA]
         answers, peer.answers[DATA] = (waiting, []) if len(waiting) <= MESSAGES_MAX else (waiting[:MESSAGES_MAX], waiting[MESSAGES_MAX:])
-        echo = peer.data_flushed if peer.data_flushed != peer.data_echoed else 0
+        echo = peer.data_flushed if peer.data_flushed != peer.data_echoed and not self._holding_back else 0
         if size_bytes <= self.max_message_bytes and len(messages) <= MESSAGES_MAX and sum([len(m.entries) for _, m in messages]) <= ENTRIES_MAX:
             self._send_appends(peer, answers, messages, echo)
             return

@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 
 import chronik
 from broker.io.clock import LoopClock, wall_time_ms
+from broker.io.cpu import Cpu
 from broker.io.disk import Done, NodeDisk, Runs
 from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
@@ -33,7 +34,7 @@ class LocalDisk(Disk, Protocol):
 class Environment(NamedTuple):
     """`open_disk` starts the disk threads, once the logs are recovered. `wal`: sizes in the log that no setting changes. `start_helper` starts a
     process for compaction, which writes to the given directory; None where that is not possible. `thread_time`: CPU seconds of the
-    calling thread. `buckets`: the way to the object stores of tiering and backup."""
+    calling thread. `buckets`: the way to the object stores of tiering and backup. `cpu`: measures the CPU time that the process gets."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -46,6 +47,7 @@ class Environment(NamedTuple):
     start_helper: Callable[[str], Channel] | None = None
     thread_time: Callable[[], float] = lambda: 0.0
     buckets: BucketAccess = BucketAccess()
+    cpu: Cpu = Cpu()
 
 
 def start_compaction(directory: str) -> HelperProcess:

@@ -34,10 +34,16 @@ QUIET_MS = 10_000
 
 class LoopWatchdog:
     """One per node. `busiest()` returns the slowest request since the last call, "" if none was slow. `busiest_ms()`: how long
-    it has held the loop. That is a pause, also if it ends before the timer is due. `thread_time()`: CPU seconds of the loop."""
+    it has held the loop. That is a pause, also if it ends before the timer is due. `thread_time()`: CPU seconds of the loop; `process_time()`: of all
+    threads. `on_tick(late_ms, elapsed_ms, process_ms)` is called with each timer: its delay, and the time and CPU time since it was set."""
 
     def __init__(
-        self, clock: Clock, busiest: Callable[[], str], busiest_ms: Callable[[], int] = int, thread_time: Callable[[], float] = float
+        self,
+        clock: Clock,
+        busiest: Callable[[], str],
+        busiest_ms: Callable[[], int] = int,
+        thread_time: Callable[[], float] = float,
+        process_time: Callable[[], float] = time.process_time,
     ) -> None:
         self.pauses_ms = Histogram(PAUSE_BOUNDS_MS)
         self.callback_errors = 0
@@ -45,6 +51,8 @@ class LoopWatchdog:
         self._busiest = busiest
         self._busiest_ms = busiest_ms
         self._thread_time = thread_time
+        self._process_time = process_time
+        self.on_tick: Callable[[int, int, int], None] | None = None
         self._running = False
         self._interval_ms = TICK_MS
         self._due_ms = 0
@@ -60,7 +68,7 @@ class LoopWatchdog:
         loop.set_exception_handler(self._on_error)
         self._running = True
         gc.callbacks.append(self._on_collection)
-        self._loop_s, self._process_s = self._thread_time(), time.process_time()
+        self._loop_s, self._process_s = self._thread_time(), self._process_time()
         self._arrange()
 
     def stop(self) -> None:
@@ -76,10 +84,13 @@ class LoopWatchdog:
     def _tick(self) -> None:
         if not self._running:
             return
-        loop_s, process_s = self._thread_time(), time.process_time()
+        loop_s, process_s = self._thread_time(), self._process_time()
         loop_ms, process_ms = 1000 * (loop_s - self._loop_s), 1000 * (process_s - self._process_s)
         self._loop_s, self._process_s = loop_s, process_s
-        late_ms = max(self._clock.now_ms() - self._due_ms, self._busiest_ms())
+        overdue_ms = self._clock.now_ms() - self._due_ms
+        if self.on_tick is not None:
+            self.on_tick(overdue_ms, self._interval_ms + overdue_ms, round(process_ms))
+        late_ms = max(overdue_ms, self._busiest_ms())
         collector_ms = round(1000 * self._collected_s)
         self._interval_ms = IDLE_TICK_MS if loop_ms < IDLE_SHARE * self._interval_ms else TICK_MS
         self._arrange()

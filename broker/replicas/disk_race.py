@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from broker.replicas.limping import FACTOR, successors
 from raft.core.leader import new_entry
 from raft.core.replica_id import node_of
 from raft.driver import Driver
@@ -17,8 +18,6 @@ from wal.entry import EntryKind
 
 SLOW_MS = 50
 """A disk that stores an entry sooner is never slow."""
-FACTOR = 4
-"""A winner is so many times faster. Equal disks differ by a factor of two, because an entry may have to wait for the running flush."""
 RACE_MS_MIN, RACE_MS_MAX = 100, 4_000
 POLL_S = 0.005
 
@@ -28,16 +27,6 @@ class Result(NamedTuple):
 
     own_ms: int
     winners: dict[int, int]
-
-
-def successors(group: RaftGroup, nodes: Collection[int]) -> list[int]:
-    """Return those of `nodes` that could take over a group that this node leads. They must be a majority, because a hung disk cannot vote."""
-    core = group.core
-    if not group.serving or core.transferee:
-        return []
-    fit = [one for one in sorted(core.membership.voters) if one != core.replica and node_of(one) in nodes and group.answers(one)]
-    fit = [one for one in fit if group.is_caught_up(one)]
-    return [node_of(one) for one in fit] if core.is_quorum(fit) else []
 
 
 def choose_groups(groups: Iterable[RaftGroup], peers: Collection[int]) -> list[RaftGroup]:

@@ -71,7 +71,12 @@ class Leadership:
         self._avoided[node] = self._driver.clock.now_ms() + AVOID_MS
 
     def avoided(self, now_ms: int) -> frozenset[int]:
-        return frozenset(node for node, until_ms in self._avoided.items() if until_ms > now_ms)
+        """The nodes that limp. The reports of a starved one are late, so they last longer by its slack."""
+        return frozenset(node for node, until_ms in self._avoided.items() if until_ms + self._slack_ms(node) > now_ms)
+
+    def _slack_ms(self, node: int) -> int:
+        peer = self._driver.peers.get(node)
+        return self._driver.context.slack.ms if peer is None else peer.slack.ms
 
     def reconcile(self, now_ms: int) -> Steps[None]:
         """Plan and start the next steps for `__meta` and for all leaderships. Part of a job of `Housekeeping` on the leader of `__meta`."""

@@ -1,7 +1,10 @@
-"""Real clients produce and consume exactly once while the disk of each node hangs or is slow in turn."""
+"""Real clients produce and consume exactly once while the disk of each node hangs or is slow in turn, or a node is starved of CPU."""
 
 import json
+import signal
+import threading
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -23,8 +26,8 @@ def leaderships(node):
     return float(line.split()[-1])
 
 
-def limping(observer):
-    return {one["node_id"] for one in json.loads(observer.get("/health")[1]).get("problems", ()) if one["code"] == "disk_limping"}
+def limping(observer, code="disk_limping"):
+    return {one["node_id"] for one in json.loads(observer.get("/health")[1]).get("problems", ()) if one["code"] == code}
 
 
 def limp(cluster, load, node, fault):
@@ -38,6 +41,40 @@ def limp(cluster, load, node, fault):
         load.wait_progress()
     assert not leaderships(node)
     node.faults()
+
+
+@contextmanager
+def starved(node):
+    """The process runs for 5 ms of every 100."""
+    ended = threading.Event()
+
+    def limit():
+        while not ended.wait(0.005):
+            node.send(signal.SIGSTOP)
+            time.sleep(0.095)
+            node.send(signal.SIGCONT)
+
+    thread = threading.Thread(target=limit)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+def test_a_starved_node_hands_over_and_leads_again_afterwards(tmp_path):
+    """The machine must have a third of a core to spare for each of the other nodes."""
+    with ProcessCluster(tmp_path, environment=FEW_COORDINATORS) as cluster:
+        node, other, _ = cluster.nodes.values()
+        with Load(cluster, size=2000) as load:
+            wait_until("node 1 to lead", lambda: leaderships(node))
+            with starved(node):
+                wait_until("another node to report it", lambda: limping(other, "cpu_limping") == {1})
+                load.wait_progress()
+            assert not leaderships(node) and 'chronik_problems{code="cpu_limping"' in node.get("/metrics")[1]
+            wait_until("node 1 to be well and lead", lambda: not limping(other, "cpu_limping") and leaderships(node), 120)
+        assert load.problems() == [] and cluster.surprises() == []
 
 
 def test_each_node_limps_in_turn(tmp_path):

@@ -1,4 +1,4 @@
-"""Slow and hung disks under whole nodes: producers go on, leaderships leave and return, and equal disks move nothing.
+"""Slow disks and starved processes under whole nodes: producers go on, leaderships leave and return, and equal nodes move nothing.
 
 `CHRONIK_SIM_LIMPING_SEEDS` sets how many seeds of random steps run (1).
 """
@@ -10,7 +10,8 @@ from contextlib import contextmanager
 import pytest
 
 from broker.metadata.operations.operations import NewTopic
-from broker.replicas.slow_disk import METHOD_LIMPING, WELL_MS
+from broker.replicas.cpu_race import METHOD_CPU_RACE
+from broker.replicas.limping import METHOD_LIMPING, WELL_MS
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
 from wal.entry import META_GROUP
@@ -19,6 +20,9 @@ pytestmark = pytest.mark.slow
 
 SEEDS = int(os.environ.get("CHRONIK_SIM_LIMPING_SEEDS", "1"))
 HUNG, SLOW, WELL = -1, 200, 0
+STARVED, FAST = (2, 100), (100, 0)
+"""Percent of a core, and ms for a turn of the loop."""
+CPU = "cpu_limping"
 STEP_US = 100_000
 WELL_S = WELL_MS // 1000
 
@@ -46,6 +50,12 @@ class Scene:
             disk = self.nodes[node].disk
             disk.hung, disk.slow_us = delay_ms == HUNG, 1000 * max(delay_ms, 0)
 
+    def cpus(self, percent, turn_ms, *nodes):
+        for node in nodes:
+            clock = self.nodes[node].clock
+            clock.set_share(percent / 100)
+            clock.turn_us = 1000 * turn_ms
+
     def led(self, node):
         return {group.group_id: group.term for group in self.nodes[node].groups.values() if group.serving}
 
@@ -58,8 +68,8 @@ class Scene:
     def balanced(self):
         return all(self.led(node).keys() - {META_GROUP} for node in self.nodes)
 
-    def limping(self):
-        return {node for node, process in self.nodes.items() if "disk_limping" in [one.code for one in process.node.health.own_problems()]}
+    def limping(self, code="disk_limping"):
+        return {node for node, process in self.nodes.items() if code in [one.code for one in process.node.health.own_problems()]}
 
     def wait(self, condition, seconds):
         end_us = self.scheduler.now_us + seconds * SECOND_US
@@ -88,6 +98,7 @@ def playing(seed=2, nodes=3):
         scene.start()
         yield scene
         scene.disks(WELL, *scene.nodes)
+        scene.cpus(*FAST, *scene.nodes)
         scene.pause_producers()
         scene.wait(lambda: not scene.cluster.why_not_settled(), 30)
         scene.cluster.check_records()
@@ -220,4 +231,102 @@ def test_random_disks_limp_one_at_a_time(seed):
                 scene.nodes[node].start()
                 scene.wait(lambda node=node: scene.nodes[node].serving, 15)
             scene.disks(WELL, node)
+            scene.run(random.choice((4, 10)))
+
+
+def test_leaderships_leave_a_starved_node_and_return_when_it_has_been_well():
+    with playing() as scene:
+        node = scene.controller()
+        scene.cpus(*STARVED, node)
+        assert scene.run(4) < 3 and not scene.led(node) and scene.controller() != node
+        after = scene.leaders()
+        scene.cpus(10, 0, node)  # As a follower it is punctual, but it still gets too little.
+        assert scene.run(WELL_S + 10) < 1
+        scene.cpus(*FAST, node)
+        assert scene.run(WELL_S - 2) < 1
+        assert scene.leaders() == after and scene.limping(CPU) == {node} and not scene.limping()
+        scene.wait(scene.balanced, 25)
+        assert not scene.limping(CPU)
+
+
+@pytest.mark.parametrize(
+    "cpus",
+    [
+        pytest.param({1: STARVED, 2: STARVED, 3: STARVED}, id="all are starved"),
+        pytest.param({1: (10, 100), 2: (10, 0), 3: (10, 0)}, id="equal limits, and only one has much to do"),
+        pytest.param({1: STARVED, 2: (15, 0), 3: (15, 0)}, id="the others have little, too"),
+        pytest.param({1: STARVED, 2: STARVED}, id="one well node is no majority"),
+        pytest.param({1: (100, 300)}, id="busy"),
+    ],
+)
+def test_nobody_moves_without_a_majority_that_gets_much_more_cpu(cpus):
+    with playing() as scene:
+        before = scene.leaders()
+        for node, cpu in cpus.items():
+            scene.cpus(*cpu, node)
+        assert scene.run(20) < 5
+        assert scene.leaders() == before and not scene.limping(CPU)
+
+
+def test_pauses_and_short_shortages_move_nothing():
+    with playing() as scene:
+        before, clock = scene.leaders(), scene.nodes[1].clock
+        for _ in range(3):
+            scene.cpus(0, 0, 1)
+            clock.stopped = True
+            scene.run(0.7)
+            scene.cpus(*FAST, 1)
+            clock.resume()
+            assert scene.run(3) < 1
+            scene.cpus(*STARVED, 1)
+            scene.run(0.7)
+            scene.cpus(*FAST, 1)
+            assert scene.run(3) < 1
+        assert scene.leaders() == before and not scene.limping(CPU)
+
+
+def test_a_node_limps_no_longer_when_the_others_are_as_starved():
+    with playing() as scene:
+        scene.cpus(*STARVED, 1)
+        scene.wait(lambda: scene.limping(CPU), 4)
+        scene.cpus(5, 0, 1, 2, 3)
+        scene.pause_producers()
+        scene.wait(lambda: not scene.limping(CPU), WELL_S + 15)
+
+
+def test_a_race_without_an_answer_stops_no_writes_for_long():
+    with playing() as scene:
+        scene.cluster.network.call_delay_us = lambda method, _: 60 * SECOND_US if method == METHOD_CPU_RACE else 0
+        scene.cpus(*STARVED, 1)
+        scene.run(4)
+        assert not scene.nodes[1].node.base.pressure.paused and scene.run(4) < 3
+
+
+def test_peers_of_an_older_release_do_not_race():
+    with playing() as scene:
+        for node in (2, 3):
+            del scene.nodes[node].transport.server._methods[METHOD_CPU_RACE]
+        scene.cpus(*STARVED, 1)
+        assert scene.run(10) < 3 and not scene.limping(CPU)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_random_nodes_are_starved_one_at_a_time(seed):
+    """The model: a node that is starved for long leads nothing, one that is busy does not begin to limp, and nor does any other."""
+    with playing(seed, 3 + seed % 3) as scene:
+        random = scene.cluster.random
+        for _ in range(6):
+            node, before = random.choice(list(scene.nodes)), scene.limping(CPU)
+            percent = random.choice((1, 2, 10, 20, 100))
+            scene.cpus(percent, random.choice((60, 100)), node)
+            seconds = random.choice((0.3, 1.5, 5, 12))
+            assert scene.run(seconds) < 3
+            if seconds >= 5 and percent < 100:
+                scene.wait(lambda node=node: not scene.led(node), 10)
+            assert scene.limping(CPU) <= (before | {node} if percent < 100 else before)
+            if random.random() < 0.3:
+                scene.nodes[node].crash()
+                scene.nodes[node].start()
+                scene.wait(lambda node=node: scene.nodes[node].serving, 15)
+            scene.cpus(*FAST, node)
             scene.run(random.choice((4, 10)))

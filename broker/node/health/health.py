@@ -36,6 +36,7 @@ from broker.node.health.replacement import Replacement
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks, TaskState
 from broker.node.parts.progress import Progress
+from broker.replicas import slow_cpu
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
 from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
@@ -202,7 +203,10 @@ class Health:
         unusable = [f"listener {one.name} does not offer {mechanism}" for one in base.config.open_listeners for mechanism in one.unusable]
         found += [Problem("mechanism_unusable", DEGRADED, text, action, node) for text in unusable]
         flushing_ms = progress.member.driver.flushing.running_ms if progress.member is not None else 0
-        found += [msgspec.structs.replace(problem, node_id=node) for problem in self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])]
+        of_disk = self.disk.problems(flushing_ms, base.watchdog.longest_pause.get()[0])
+        if slow_cpu.LIMPING in base.troubles.shown():  # The flush thread is starved, too.
+            of_disk = [problem for problem in of_disk if problem.code != "disk_slow"]
+        found += [msgspec.structs.replace(problem, node_id=node) for problem in of_disk]
         if base.memory.lasting:
             text = "the memory budget is short; connections that hold much memory are not read"
             found.append(Problem("memory_short", DEGRADED, text, "see docs/reference/limits.md; the log names the largest users", node))

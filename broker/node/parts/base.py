@@ -76,7 +76,10 @@ class NodeBase:
         self.flush_ms = Histogram(FLUSH_BUCKETS_MS)
         self.slowest_flush = RecentMaximum(self.clock)
         self.pressure = Pressure()
-        self.watchdog = LoopWatchdog(self.clock, self.stats.take_busiest, lambda: self.stats.busiest_ns // 1_000_000, environment.thread_time)
+        self.cpu = environment.cpu
+        self.watchdog = LoopWatchdog(
+            self.clock, self.stats.take_busiest, lambda: self.stats.busiest_ns // 1_000_000, environment.thread_time, self.cpu.process_time
+        )
         self.leaders = LeaderTable(config.node_id)
         self.failure = Failure(environment.loop)
         self.tasks = Tasks(self.failure.fail)

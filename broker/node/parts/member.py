@@ -36,6 +36,7 @@ from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
 from broker.replicas.converted import ConvertedTopics
 from broker.replicas.copying import Copying
+from broker.replicas.cpu_race import METHOD_CPU_RACE, CpuRace
 from broker.replicas.deletion import Deletions
 from broker.replicas.ends import PartitionEnds
 from broker.replicas.expiry import ProducerSweep
@@ -44,6 +45,7 @@ from broker.replicas.group_views import alive_nodes
 from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
 from broker.replicas.large_batches import LargeBatches, space_error
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
+from broker.replicas.limping import METHOD_LIMPING, Limping
 from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
 from broker.replicas.move_limits import MoveLimits
 from broker.replicas.ranges import RangeSwitch
@@ -51,7 +53,8 @@ from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from broker.replicas.repair import DamagedFiles, Repair
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Limits, ProgressFile, Scrubbing
-from broker.replicas.slow_disk import METHOD_LIMPING, SlowDisk
+from broker.replicas.slow_cpu import SlowCpu
+from broker.replicas.slow_disk import SlowDisk
 from broker.replicas.starts import LogStarts
 from broker.replicas.table import Replicas
 from broker.replicas.throttling import METHOD_SHARE, Throttling
@@ -115,7 +118,10 @@ class Member:
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
         self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
         self._full_disk = FullDisk(store, self.driver, base.leaders, self.leadership, base.links, base.tasks)
-        self.slow_disk = SlowDisk(self.driver, self.leadership, memory, base.links, base.tasks, base.troubles)
+        limping = Limping(self.driver, self.leadership, memory, base.links, base.tasks, base.troubles)
+        self.slow_disk = SlowDisk(self.driver, limping, self.leadership, base.tasks)
+        self._cpu_race = CpuRace(base.cpu, base.clock, base.links)
+        self._slow_cpu = SlowCpu(self.driver, limping, self._cpu_race, memory, base.tasks)
         self._unreachable = UnreachableLeaders(
             base.leaders, lambda: alive_nodes(self.driver), lambda: frozenset(self.driver.peers), base.links, base.tasks
         )
@@ -182,7 +188,7 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run, self._tier, self.remote.prefix.run, self.restores.run]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self._tier, self.remote.prefix.run, self.restores.run]
         optional += [self.backups.run] if self.backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
 
@@ -195,6 +201,7 @@ class Member:
         links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
         links.serve(METHOD_INSPECT, self.inspect_remote)
         links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)
+        links.serve(METHOD_CPU_RACE, self._cpu_race.serve)
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 
     def _has_room(self) -> bool:
@@ -309,11 +316,13 @@ class Member:
         """The node is registered, and its metadata image is current: create missing replicas and start the periodic work."""
         self.replicas.metadata_is_current(self._base.image())
         self._housekeeping.start()
+        self._base.watchdog.on_tick = self._slow_cpu.observe
         self.transactions.service.start()
 
     async def stop(self) -> None:
         """Stop the periodic work and transfer leaderships to other nodes."""
         self._housekeeping.stop()
+        self._base.watchdog.on_tick = None
         self.mirrors.stop()
         self.transactions.service.stop()
         if not self.driver.stopped:

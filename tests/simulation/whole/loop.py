@@ -25,6 +25,7 @@ class ProcessClock(SimClock):
     """The clock of a process with an event loop, which is the running loop of all its callbacks. `ran` is called after each callback.
 
     `turn_us` above 0 is a slow CPU: callbacks wait for the next turn of the loop, which takes about this time, and longer with more callbacks.
+    The process always uses the share of a core that it gets (`set_share`). With a whole one, a slow loop is only busy.
     """
 
     def __init__(self, scheduler: Scheduler, origin_ms: int, ran: Callable[[], None], servers: Servers) -> None:
@@ -33,6 +34,17 @@ class ProcessClock(SimClock):
         self._ran = ran
         self.turn_us = 0
         self._next_turn: list[Callable[[], object]] = []
+        self._share = 1.0
+        self._used_s = 0.0  # until `_shared_us`
+        self._shared_us = scheduler.now_us
+
+    def set_share(self, share: float) -> None:
+        self._used_s = self.process_time()
+        self._shared_us = self._scheduler.now_us
+        self._share = share
+
+    def process_time(self) -> float:
+        return self._used_s + self._share * (self._scheduler.now_us - self._shared_us) / SECOND_US
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         if self.alive:

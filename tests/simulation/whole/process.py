@@ -10,6 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from broker.config import ListenerConfig, NodeConfig, RaftConfig, Seed, StorageConfig
+from broker.io.cpu import Cpu
 from broker.io.environment import Environment
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
@@ -180,6 +181,7 @@ class Process:
             lambda config, incarnation, random, fatal: SimTransport(cluster, self, incarnation, fatal),
             self.settings,
             buckets=self.buckets,
+            cpu=Cpu(clock.process_time, lambda duration_ms: asyncio.sleep(duration_ms / 1000)),
         )
         self.node = Node(self.configure(config_of(self.id, cluster.seeds, cluster.seed % 2 == 1, self.budget_bytes)), environment)
         failure = self.node.base.failure.error

@@ -12,6 +12,7 @@ from admin_api.metrics import MetricsText
 from broker.config import AdminConfig
 from broker.node.health.neighbours import NodeReport, Received
 from broker.node.health.problems import Problem, partition_problems
+from broker.replicas import slow_cpu
 from raft.core.core import Role
 from tests.unit.node import status_stand_in
 from tests.unit.node.status_stand_in import ORDERS, Leaders, make_image, run, view_of
@@ -62,6 +63,15 @@ def test_health_members_and_node_info_of_a_leader(node):
     assert (info["uptime_seconds"], info["roles"], info["groups"]) == (30, ["broker", "controller"], {"total": 1, "led": 1})
     assert info["resources"]["memory_bytes"] > 1_000_000
     assert view.cluster()["partitions"] == 2
+
+
+def test_a_starved_node_does_not_blame_its_disk(node):
+    run(node)
+    node.flush = (9_000, 0)
+    assert "disk_slow" in [problem.code for problem in node.health.own_problems()]
+    node.base.troubles.report(slow_cpu.LIMPING, "the process gets 2 % of a core")
+    codes = [problem.code for problem in node.health.own_problems()]
+    assert "cpu_limping" in codes and "disk_slow" not in codes
 
 
 def test_partitions_list_the_metadata_first(node):
@@ -175,6 +185,7 @@ def test_documented_metrics_are_exported(node):
     for expected in (
         "chronik_cluster_nodes 3.0",
         "chronik_raft_state 1.0",
+        "chronik_raft_compression_saved_bytes_total 4096.0",
         "chronik_raft_timeout_slack_ms 250.0",
         'chronik_quota_throttle_seconds_total{quota="producer_byte_rate"} 1.5',
         'chronik_raft_term{partition="__meta"} 4.0',

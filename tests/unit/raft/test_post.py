@@ -48,6 +48,20 @@ def kinds(batch: Batch) -> list[MessageType]:
     return [message.type for _, message in batch.messages]
 
 
+@pytest.mark.parametrize("with_append", [False, True])
+def test_holding_back_appends_acknowledges_entries_but_confirms_their_message_later(stage: Stage, with_append: bool) -> None:
+    stage.driver.post.hold_back_appends(True)
+    append_of_two(stage)
+    if with_append:
+        stage.propose(b"x")
+    stage.flush()
+    (batch,) = stage.batches(2)
+    assert kinds(batch)[0] == MessageType.APPEND_RESPONSE and not stage.driver.peers[2].data_echoed
+    stage.driver.post.hold_back_appends(False)
+    stage.settle()
+    assert stage.driver.peers[2].data_echoed == 1
+
+
 def test_a_response_is_sent_together_with_an_append(stage: Stage) -> None:
     append_of_two(stage)
     stage.propose(b"x")  # waits for the running flush

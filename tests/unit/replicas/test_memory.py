@@ -49,6 +49,19 @@ def test_producers_pause_while_log_memory_is_short(store: Store) -> None:
     assert pressure.times_paused == 1
 
 
+def test_a_starved_node_pauses_producers_and_then_follows_its_memory_again(store: Store) -> None:
+    clock, pressure = ManualClock(), Pressure()
+    watch = MemoryWatch(store, pressure, clock, MemoryBudget(1 << 40).account("log"))  # type: ignore[arg-type]
+    watch.set_starved(True)
+    assert pressure.paused and clock.pending_timers == 0
+    store.memory_bytes = 101
+    watch.set_starved(False)
+    assert pressure.paused
+    store.memory_bytes = 0
+    clock.advance(INTERVAL_MS)
+    assert not pressure.paused
+
+
 def test_producers_pause_while_too_many_batches_are_pending(store: Store) -> None:
     pressure = Pressure()
     watch = MemoryWatch(store, pressure, ManualClock(), MemoryBudget(1 << 40).account("log"))  # type: ignore[arg-type]

@@ -1,6 +1,6 @@
 """How long a node limps. `tests/simulation/test_limping.py` tests the transfers."""
 
-from broker.replicas.slow_disk import RELAPSE_MS, WELL_MS, Probation
+from broker.replicas.limping import RELAPSE_MS, WELL_MS, Probation
 
 
 def test_relapses_double_the_probation_until_the_disk_has_been_well_for_long():
