@@ -150,7 +150,7 @@ def speeds(cluster: Cluster, count: int, rounds: int) -> Iterator[tuple[str, boo
     """Yields a line, and whether it meets its target."""
     for topic, encode in (("json", as_json), ("avro", avro_encoder(cluster.schema_registry_url))):
         cluster.create_topic(topic, PARTITIONS)
-        fill(cluster, topic, encode, count if topic == "json" else count // 3, int(time.time() * 1000))
+        fill(cluster, topic, encode, count if topic == "json" else count // 5, int(time.time() * 1000))
         for name, query in QUERIES.items():
             ours, peer = measure(cluster, [("chronik", topic), ("peer", topic)], query, rounds)
             rates = f"{count_of(ours) / ours.cpu_s:,.0f} records per CPU second, peer {count_of(peer) / peer.cpu_s:,.0f}"
@@ -176,7 +176,7 @@ def long_topic(cluster: Cluster, count: int, rounds: int) -> Iterator[tuple[str,
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--records", type=int, default=900_000, help="of JSON for the speeds; a third of them of Avro. 0 leaves this out")
+    parser.add_argument("--records", type=int, default=600_000, help="of JSON for the speeds; a fifth of them of Avro. 0 leaves this out")
     parser.add_argument("--long", type=int, default=10_000_000, help="records of the long topic, of which 1 %% are recent. 0 leaves this out")
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--here", nargs=5, help=argparse.SUPPRESS)

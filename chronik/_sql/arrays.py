@@ -61,7 +61,7 @@ def only_objects(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -
 
 def unknown_fields(objects: Sequence[Mapping[str, Any]], known: set[str]) -> Problems:
     """A field that is null lacks nothing."""
-    unknown = set(chain.from_iterable(objects)) - known
+    unknown = set().union(*objects) - known
     if not unknown:
         return {}
     return {

@@ -14,6 +14,7 @@ import pyarrow as pa
 from chronik._sql.arrays import Problems, convert, only_objects, own_type, unknown_fields
 from chronik._sql.decoding import Group, Part, decode, split_by_schema
 from chronik._sql.inference import Form
+from chronik._sql.json_values import are_rows, columns_of
 from chronik._sql.records import Records, read_headers
 from chronik._sql.types import TIME_MS_MAX, TIMESTAMP_MS, for_sql, sql_names
 from chronik._sql.writers import Writers
@@ -83,16 +84,21 @@ class Columns:
         groups = self._groups(records, "value", None if is_complete else sources, problems)
         parts: dict[str, list[pa.Array]] = {name: [] for name in fields}
         for group in groups:
-            rows, others = only_objects(group.values, group.writer.type, self._value.type)
-            _add(problems, group, "", others)
-            if is_complete:
-                _add(problems, group, "", unknown_fields(rows, sources))
+            values = self._by_field(group, sources, is_complete, problems)
             for name, field in fields.items():
-                values = list(map(dict.get, rows, repeat(field.name)))
                 own = own_type(group.writer.type, field.name)
-                parts[name].append(_converted(values, group, own, field.type, f".{field.name}", problems))
+                parts[name].append(_converted(values[field.name], group, own, field.type, f".{field.name}", problems))
         order = _order(groups, len(records))
         return {name: _in_order(parts[name], order, field.type) for name, field in fields.items()}
+
+    def _by_field(self, group: Group, sources: set[str], is_complete: bool, problems: Problems) -> dict[str, list[Any]]:
+        if are_rows(group.values):
+            return columns_of(group.values, sources)
+        objects, others = only_objects(group.values, group.writer.type, self._value.type)
+        _add(problems, group, "", others)
+        if is_complete:
+            _add(problems, group, "", unknown_fields(objects, sources))
+        return {name: list(map(dict.get, objects, repeat(name))) for name in sources}
 
 
 def _converted(values: list[Any], group: Group, own: pa.DataType, column: pa.DataType, path: str, problems: Problems) -> pa.Array:

@@ -9,7 +9,7 @@ from typing import Any, Literal, NamedTuple
 
 from chronik._sql.arrays import Problems
 from chronik._sql.json_schema import JsonSchema
-from chronik._sql.json_values import DECODE_ERRORS
+from chronik._sql.json_values import DECODE_ERRORS, are_rows
 from chronik._sql.protobuf import ProtobufSchema, position_of
 from chronik._sql.records import Records, read_headers
 from chronik._sql.writers import GUID_BYTES, ID_BYTES, PLAIN_JSON, Writer, Writers
@@ -128,7 +128,7 @@ def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes],
 
 def _only_objects(group: Group, problems: Problems) -> Group:
     """Without a schema, 17 or "a" is text that happens to be JSON."""
-    if group.writer is not PLAIN_JSON or set(map(type, group.values)) <= {dict}:
+    if group.writer is not PLAIN_JSON or are_rows(group.values) or set(map(type, group.values)) <= {dict}:
         return group
     pairs = list(zip(group.indexes, group.values, strict=True))
     problems |= {index: ": it is not a JSON object" for index, value in pairs if type(value) is not dict}

@@ -8,6 +8,8 @@ from importlib.util import find_spec
 
 REQUIREMENTS = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26"}
 """Those of the extra in pyproject.toml, by module."""
+if sys.platform == "win32":
+    REQUIREMENTS["tzdata"] = "tzdata"  # without it, Python knows no time zone there
 
 
 def missing() -> str | None:

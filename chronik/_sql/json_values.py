@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
+import re
 from base64 import b64encode
+from collections.abc import Collection, Sequence
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, TypedDict
+from operator import attrgetter
+from typing import Any
 
 import msgspec
 
@@ -15,15 +18,31 @@ encode = msgspec.json.Encoder().encode
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _EXPONENT_DIGITS_MAX = 6
+_ESCAPED = re.compile(r'["\\\x00-\x1f]')
+
+
+class Row(msgspec.Struct, gc=False):
+    """Some fields of an object, in the order of their names. It costs less than a dict."""
 
 
 @lru_cache(64)
 def decoder(fields: frozenset[str] | None = None) -> msgspec.json.Decoder[Any]:
-    """With `fields`, it accepts only objects, and skips their other fields."""
-    if fields is None:
+    """With `fields`, it accepts only objects, and returns a `Row`. A name that needs escapes cannot be in one; then it decodes everything."""
+    if fields is None or any(map(_ESCAPED.search, fields)):
         return msgspec.json.Decoder(float_hook=Literal)
-    wanted = TypedDict("wanted", dict.fromkeys(fields, Any), total=False)  # type: ignore[misc]
-    return msgspec.json.Decoder(wanted, float_hook=Literal)
+    names = {f"field_{index}": name for index, name in enumerate(sorted(fields))}
+    row = msgspec.defstruct("Fields", [(one, Any, None) for one in names], bases=(Row,), rename=names)
+    return msgspec.json.Decoder(row, float_hook=Literal)
+
+
+def are_rows(values: Sequence[Any]) -> bool:
+    """`values`: of one decoder."""
+    return bool(values) and isinstance(values[0], Row)
+
+
+def columns_of(rows: Sequence[Row], fields: Collection[str]) -> dict[str, list[Any]]:
+    """`fields`: those of the decoder."""
+    return {name: list(map(attrgetter(f"field_{index}"), rows)) for index, name in enumerate(sorted(fields))}
 
 
 def number_of(value: int | Literal) -> Decimal:

@@ -1,10 +1,11 @@
 """Unpacks record batches into one list for each part of a record. Source: Kafka's DefaultRecord (KIP-98, KIP-82).
 
-`chronik._kafka.records.reader` is the plain form of this loop, and seven times slower. A property compares the two.
+`chronik._kafka.records.reader` is the plain form of this loop, and several times slower. A property compares the two.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
@@ -53,18 +54,23 @@ class Records:
             if crc32c.crc32c(batch[CRC_START:]) != crc:
                 raise ValueError("its checksum does not match")
             data = bytes(decompress(attributes & CODEC_MASK, batch[HEADER_BYTES:], DEFAULT_MAX_DECOMPRESSED_BYTES))
-            self._unpack(data, count, base_offset, base_timestamp, start, end)
+            self._unpack(data, count, base_offset, base_timestamp, is_dense=count == last_delta + 1)
         except (ValueError, IndexError, CompressionError) as error:
             why = "it ends inside a record" if isinstance(error, IndexError) else error
             raise BatchError(f"the batch with the offsets {base_offset} to {base_offset + last_delta} cannot be read: {why}") from None
+        if base_offset < start or base_offset + last_delta >= end:
+            self._trim(before, start, end)
         added = len(self.offsets) - before
         if attributes & LOG_APPEND_TIME_BIT:
             self.timestamps[before:] = [max_timestamp] * added
         self.partitions += [partition] * added
         self.size_bytes += len(data)
 
-    def _unpack(self, data: bytes, count: int, base_offset: int, base_timestamp: int, start: int, end: int) -> None:
-        """Numbers are zigzag varints; an odd length means null. Those of one and two bytes are decoded in place, because a call costs more."""
+    def _unpack(self, data: bytes, count: int, base_offset: int, base_timestamp: int, is_dense: bool) -> None:
+        """Numbers are zigzag varints; an odd length means null. Those of one and two bytes are decoded in place, because a call costs more.
+
+        `is_dense`: compaction has removed no record, so the offsets need not be read.
+        """
         offsets = self.offsets
         timestamps = self.timestamps
         keys = self.keys
@@ -91,19 +97,15 @@ class Records:
             else:
                 delta, at = unsigned(data, at + 1)
 
-            number = data[at]
-            if number < 128:
+            if not is_dense:
+                number, at = unsigned(data, at)
+                offsets.append(base_offset + (number >> 1))
+            elif data[at] < 128:
                 at += 1
             elif data[at + 1] < 128:
-                number += (data[at + 1] << 7) - 128
                 at += 2
             else:
-                number, at = unsigned(data, at)
-            offset = base_offset + (number >> 1)
-            if not start <= offset < end:
-                at = record_end
-                continue
-            offsets.append(offset)
+                _, at = unsigned(data, at)
             timestamps.append(base_timestamp + (~(delta >> 1) if delta & 1 else delta >> 1))
 
             number = data[at]
@@ -139,6 +141,16 @@ class Records:
             at = record_end
         if at != len(data):
             raise ValueError("the records do not fill it")
+        if is_dense:
+            offsets += range(base_offset, base_offset + count)
+
+    def _trim(self, before: int, start: int, end: int) -> None:
+        """Of the records from the index `before` on, keep those with offsets from `start` to before `end`."""
+        first = bisect_left(self.offsets, start, before)
+        after = bisect_left(self.offsets, end, first)
+        for one in (self.offsets, self.timestamps, self.keys, self.values, self.headers):
+            del one[after:]
+            del one[before:first]
 
 
 def split_batches(batches: bytes) -> Iterator[memoryview]:

@@ -10,7 +10,7 @@ import pytest
 
 from chronik._kafka.client import exact_json
 from chronik._kafka.records.batch import LOG_APPEND_TIME_BIT
-from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.reader import Record, read_batch
 from chronik._sql.link import Link
 from chronik._sql.records import Records, read_headers
@@ -43,6 +43,9 @@ def test_records_are_those_of_the_plain_reader(seed):
     written = [Record(0, time, data(), data(), tuple((rng.choice(TEXTS), data()) for _ in range(rng.randrange(3)))) for time in times]
     written += [Record(0, 5, None, b"")] * rng.choice([0, 0, 9000])
     batch = build_batch(written, rng.randrange(5), base_offset=100, attributes=rng.choice([0, LOG_APPEND_TIME_BIT]))
+    if rng.random() < 0.5:  # as if compaction had removed the last record
+        batch[23:27] = len(written).to_bytes(4)
+        seal(batch)
     start = 100 + rng.randrange(3)
     end = 100 + len(written) - rng.randrange(3)
     found = Records()

@@ -162,4 +162,4 @@ def test_the_message_without_the_extra_names_its_requirements(monkeypatch):
     assert extra.missing() is None
     monkeypatch.setattr(extra, "find_spec", lambda name: None)
     assert " install " in extra.missing()
-    assert " ".join(f"'{one}'" for one in wanted) in extra.missing()
+    assert " ".join(f"'{one}'" for one in wanted if ";" not in one) in extra.missing()
