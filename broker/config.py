@@ -256,6 +256,12 @@ class StorageConfig:
     wal_dir: Path
     snapshot_dir: Path
     given_snapshot_dir: str = key(Kind.PATH, "", "Directory of snapshots; unset: data_dir/snapshots.", name="cluster.storage.snapshot_dir")
+    given_wal_dir: str = key(
+        Kind.PATH, "", "Directory of the segments (docs/operations/disks.md); unset: data_dir/wal.", name="cluster.storage.wal_dir"
+    )
+    given_journal_dir: str = key(
+        Kind.PATH, "", "Directory of the journal, for which acknowledgements wait; unset: data_dir/journal.", name="cluster.storage.journal_dir"
+    )
     profile: str = key(
         Kind.TEXT,
         "high",

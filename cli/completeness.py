@@ -22,6 +22,7 @@ from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
 from wal.entry import META_TOPIC
 from wal.filesystem import RealFileSystem
+from wal.logs.disks import FOLDERS
 from wal.snapshot import load_snapshot, snapshot_index
 from wal.tools.contents import Place, Span, read_contents
 
@@ -55,11 +56,20 @@ def check(path: Path) -> Completeness:
             continue
         done.add(first)
         for folder, broker in workers.items():
+            found.not_checked.extend(_outside(folder, path))
             lacking = list(_lacking(folder, broker))
             found.missing.extend(text for text in lacking if text not in found.missing)
             if alone and folder != path and not lacking:
                 found.not_checked.append(f"the files in {folder}, another worker of this node; give {path.parent} to check all")
     return found
+
+
+def _outside(place: Path, path: Path) -> Iterator[str]:
+    """An archive keeps a link, but not its files. On the same machine it then leads to those of the running node."""
+    for name in FOLDERS:
+        target = (place / name).resolve()
+        if (place / name).is_symlink() and not target.is_relative_to(path.resolve()):
+            yield f"whether a backup has {target}: {place / name} is only a link to it"
 
 
 def _has_identity(place: Path) -> bool:

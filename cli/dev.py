@@ -238,6 +238,7 @@ _FROM_FILE = (
     "workers.first_port",
     "workers.api_port",
     "cluster.storage.wal_dir",
+    "cluster.storage.journal_dir",
     "cluster.storage.snapshot_dir",
 )
 

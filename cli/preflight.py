@@ -12,9 +12,10 @@ from broker.remote.bucket import BucketError, open_bucket
 from broker.remote.owner import check_rights
 from chronik._kafka.errors import TlsError
 from cli.config import ConfigError, Settings, node_config
+from cli.disk_links import check_links
 from cli.exits import StartError, check_port
-from cli.start import check_directory, check_not_kafkas, has_workers
-from cli.worker_directories import check_volume, with_data
+from cli.start import check_not_kafkas, has_workers
+from cli.worker_directories import with_data
 from wal import system
 
 
@@ -46,7 +47,7 @@ def _check_data(settings: Settings, config: NodeConfig) -> None:
     if not os.access(place, os.W_OK | os.X_OK):
         settings.warnings.append(f"{system.user()} cannot write to {place}, so the node starts only as another user; check again as that user")
         return
-    check_directory(config.data_dir)
+    check_links(config)
     if has_workers(config):
         from cli import workers  # slow to import
 
@@ -54,7 +55,7 @@ def _check_data(settings: Settings, config: NodeConfig) -> None:
         workers.plans(config, number)
         workers.check_limits(config)
         workers.check_memory(config, number)
-        check_volume(config.data_dir, number)
+        workers.check_volumes(config, number)
 
 
 def _check_bucket(config: NodeConfig) -> None:

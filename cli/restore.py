@@ -17,6 +17,7 @@ from broker.metadata.joining.bootstrap import ClusterInfo
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.client.values.moment import read_moment_ms
 from cli import file_modes
+from cli.disk_links import make_links
 from cli.exits import Exit, StartError
 from cli.restoring.creator import Creator
 from cli.restoring.deciding import Request
@@ -114,7 +115,10 @@ def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
         return Machine(config, [config], wanted)
     from cli import workers  # slow to import
 
-    return Machine(config, workers.checked_configs(config), wanted)
+    configs = workers.checked_configs(config)
+    for one in configs:
+        make_links(one)
+    return Machine(config, configs, wanted)
 
 
 async def _lead(configs: Sequence[NodeConfig], request: Request) -> Machine:

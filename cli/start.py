@@ -27,6 +27,7 @@ from chronik import _processes as processes
 from chronik._base.address import host_of
 from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
+from cli.disk_links import make_links
 from cli.exits import Exit, StartError, check_port, explain, next_command
 from cli.restoring.folder import check_no_restore
 from cli.worker_directories import with_data
@@ -193,7 +194,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def prepare_directory(config: NodeConfig) -> None:
-    """Create the data directory. It stays empty, because an empty directory means a new node. Raises StartError."""
+    """Create the data directory. It gets only its links, because a directory without files means a new node. Raises StartError."""
     directory = config.data_dir
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -201,21 +202,13 @@ def prepare_directory(config: NodeConfig) -> None:
         raise _unusable(directory, error.strerror or str(error)) from error
     if not os.access(directory, os.W_OK | os.X_OK):
         raise _unusable(directory, "Permission denied")
-    check_directory(directory)
+    make_links(config)
 
 
 def check_not_kafkas(directory: Path) -> None:
     if kafka_directories.has_kafka_logs(directory):
         text = f"{directory} holds the logs of Apache Kafka, whose format is not read, and is left untouched"
         raise StartError(Exit.DATA_DIRECTORY, f"{text}; choose an empty directory with log.dirs or --data-dir (docs/guides/kafka-setup.md)")
-
-
-def check_directory(directory: Path) -> None:
-    """Raise StartError if the log is on another file system."""
-    segments = directory / "wal"
-    if segments.exists() and segments.stat().st_dev != directory.stat().st_dev:
-        text = f"{segments} is on another file system than {directory}, so files cannot be renamed between them; move the whole data directory there"
-        raise StartError(Exit.DATA_DIRECTORY, text)
 
 
 def _unusable(directory: Path, why: str) -> StartError:

@@ -22,9 +22,9 @@ def with_data(data_dir: Path) -> int:
     return 1 + max((number for number in range(1, WORKERS_MAX) if directory(data_dir, number).is_dir()), default=0)
 
 
-def check_volume(data_dir: Path, workers: int) -> None:
+def check_volume(data_dir: Path, workers: int, key: str = "data_dir") -> None:
     """Raise StartError if a new worker would write outside the node's volume. A container loses such files when it is replaced."""
     new = [path for number in range(1, workers) if not (path := directory(data_dir, number)).is_dir()]
     if new and data_dir.exists() and data_dir.stat().st_dev != data_dir.parent.stat().st_dev:
         text = f"{new[0]} would be on another file system than {data_dir}, and may not be kept with it"
-        raise StartError(Exit.DATA_DIRECTORY, f"{text}; move the data into a subdirectory and set data_dir to it, or create {new[0]} yourself")
+        raise StartError(Exit.DATA_DIRECTORY, f"{text}; move the data into a subdirectory and set {key} to it, or create {new[0]} yourself")

@@ -26,6 +26,7 @@ from cli.config import ConfigError
 from cli.config.handover import to_variables
 from cli.config.keys import KEYS
 from cli.config.resolve import as_worker, split_address
+from cli.disk_links import wanted_links
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
 from cli.worker_directories import check_volume, directory, run_directory, with_data
@@ -69,6 +70,7 @@ def _plan(config: NodeConfig, number: int, port: int, workers: int) -> WorkerPla
     environment = {name: text for name, text in os.environ.items() if name not in _OWN} | to_variables(own)
     socket = socket_path(run_directory(config.data_dir), number)
     other_dirs = [own.storage.snapshot_dir] if config.storage.given_snapshot_dir else []
+    other_dirs += [link.target for link in wanted_links(own)]
     return WorkerPlan(number, own.node_id, port, socket, own.data_dir, command, environment, other_dirs)
 
 
@@ -90,7 +92,13 @@ def _config_of(config: NodeConfig, number: int, port: int, workers: int) -> Node
         as_worker(config, number),
         node_id=first.node_id + WORKER_STRIDE * number,
         data_dir=data_dir,
-        storage=replace(config.storage, wal_dir=data_dir / "wal", snapshot_dir=snapshot_dir),
+        storage=replace(
+            config.storage,
+            wal_dir=data_dir / "wal",
+            snapshot_dir=snapshot_dir,
+            given_wal_dir=_of_worker(config.storage.given_wal_dir, number),
+            given_journal_dir=_of_worker(config.storage.given_journal_dir, number),
+        ),
         listeners=tuple(_listeners(config, port)),
         admin=replace(
             config.admin,
@@ -106,6 +114,17 @@ def _config_of(config: NodeConfig, number: int, port: int, workers: int) -> Node
         seeds=config.seeds or ((first,) if number else ()),
         kafka=kafka,
     )
+
+
+def _of_worker(given_dir: str, number: int) -> str:
+    return str(directory(Path(given_dir).absolute(), number)) if given_dir else ""
+
+
+def check_volumes(config: NodeConfig, number: int) -> None:
+    """Raise StartError if a directory of one of `number` workers would be on another disk than that of the first."""
+    check_volume(config.data_dir, number)
+    for link in wanted_links(config):
+        check_volume(link.target, number, link.key)
 
 
 def _listeners(config: NodeConfig, first_port: int) -> list[ListenerConfig]:
@@ -164,7 +183,7 @@ def plan_more(config: NodeConfig, first: int, end: int) -> list[WorkerPlan]:
         raise ChangeError("limit", f"a machine has at most {WORKERS_MAX} workers")
     try:
         check_memory(config, end)
-        check_volume(config.data_dir, end)
+        check_volumes(config, end)
         found = plans(config, end)[first:]
         for plan in found:
             _check_ports(config, plan)
@@ -215,7 +234,7 @@ def _checked_plans(config: NodeConfig) -> list[WorkerPlan]:
     except ConfigError as error:
         raise StartError(Exit.USAGE, str(error)) from error
     check_memory(config, number)
-    check_volume(config.data_dir, number)
+    check_volumes(config, number)
     if not any(running_pid(plan) for plan in planned):
         for one in config.open_listeners:
             check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")

@@ -39,7 +39,7 @@ class WorkerPlan:
     command: Sequence[str]
     environment: Mapping[str, str]
     other_dirs: Sequence[Path] = ()
-    """Its snapshots, if they are outside `data_dir`."""
+    """Its snapshots, segments and journal, if they are outside `data_dir`."""
 
     @property
     def lock_file(self) -> Path:

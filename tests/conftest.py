@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -114,3 +116,14 @@ def wheel() -> Path:
     if lacking:
         pytest.skip(f"the hot modules cannot be compiled: {lacking}")
     return build()
+
+
+@pytest.fixture
+def second_disk(tmp_path: Path) -> Iterator[Path]:
+    """A directory on another real file system than `tmp_path`."""
+    others = (place for place in (Path("/dev/shm"), Path("/var/tmp")) if place.is_dir() and place.stat().st_dev != tmp_path.stat().st_dev)
+    place = next(others, None)
+    if place is None:
+        pytest.skip("this machine has no second file system")
+    with tempfile.TemporaryDirectory(prefix="chronik-", dir=place) as directory:
+        yield Path(directory)

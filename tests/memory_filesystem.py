@@ -15,6 +15,7 @@ from typing import Literal
 from chronik._base.errors import DataDirectoryError
 from wal.entry import Buffer
 from wal.filesystem import parent
+from wal.logs.stamps import ACCEPTED_FILE, STAMP_FILE
 from wal.settings import BLOCK_BYTES
 
 SECTOR_BYTES = 512
@@ -241,6 +242,9 @@ class MemoryFileSystem:
     def free_bytes(self, path: str) -> int:
         return (1 << 40) if self.faults.free_bytes is None else self.faults.free_bytes
 
+    def is_apart(self, path: str) -> bool:
+        return False
+
     def lock(self, path: str) -> MemoryLock:
         if path in self.locks:
             raise DataDirectoryError(f"{parent(path)} is in use by another process: stop it, or give this node its own data directory")
@@ -289,8 +293,9 @@ class MemoryFileSystem:
         self.faults.counted["lost_blocks"] += 1
 
     def paths(self) -> list[str]:
-        """All files, sorted."""
-        return sorted(f"{folder}/{name}" for folder, names in self.names.items() for name, inode in names.items() if inode is not None)
+        """All files that tests choose from for damage, sorted. Stamps hold no data, and have tests of their own."""
+        files = ((folder, name) for folder, names in self.names.items() for name, inode in names.items() if inode is not None)
+        return sorted(f"{folder}/{name}" for folder, name in files if name not in (STAMP_FILE, ACCEPTED_FILE))
 
     def clone(self) -> MemoryFileSystem:
         """A copy with the same files and names, all durable."""

@@ -79,6 +79,9 @@ class FileSystem(Protocol):
 
     def free_bytes(self, path: str) -> int: ...
 
+    def is_apart(self, path: str) -> bool:
+        """Whether `path` is a link, also a dangling one, or a mount point. Files may then not be renamed between it and its parent."""
+
     def lock(self, path: str) -> Lock:
         """Take the exclusive lock `path`. Raises DataDirectoryError when another process holds it."""
 
@@ -273,6 +276,12 @@ class RealFileSystem:
 
     def free_bytes(self, path: str) -> int:
         return system.free_bytes(path)
+
+    def is_apart(self, path: str) -> bool:
+        above, name = os.path.split(os.path.abspath(path))
+        if os.path.normcase(os.path.realpath(path)) != os.path.normcase(os.path.join(os.path.realpath(above), name)):
+            return True
+        return os.path.isdir(path) and system.mount_of(path) != system.mount_of(above)
 
     def lock(self, path: str) -> RealLock:
         fd = system.open_file(path, os.O_RDWR | os.O_CREAT, 0o644)

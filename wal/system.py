@@ -386,6 +386,20 @@ def is_unix_socket(connection: socket.socket) -> bool:
     return connection.family == getattr(socket, "AF_UNIX", None)
 
 
+def mount_of(directory: str) -> tuple[int, str]:
+    """Differs between two mounts. The device is not enough: two volumes of a container are often on one, and still refuse a rename."""
+    mount_id = ""
+    if sys.platform == "linux":
+        with suppress(OSError):  # no /proc
+            descriptor = os.open(directory, os.O_PATH)
+            try:
+                with open(f"/proc/self/fdinfo/{descriptor}", encoding="ascii") as info:
+                    mount_id = next((line for line in info if line.startswith("mnt_id:")), "")
+            finally:
+                os.close(descriptor)
+    return os.stat(directory).st_dev, mount_id
+
+
 def folder_name(topic: str) -> str:
     """The name of a topic's folder. Outside Linux, disks ignore case; Windows also drops a last dot and reserves names such as `con.a`.
 

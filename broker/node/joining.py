@@ -127,7 +127,7 @@ class Joining:
             log.quarantine(problem)  # otherwise only old entries are damaged, which this node does not need
             logger.warning("%s has no leader that could replace the damaged log: restart this node when a majority of the others runs", META_TOPIC)
             return found
-        kept = f"{base.directory}/quarantine/{META_TOPIC}-{damaged}"
+        kept = f"{base.quarantine}/{META_TOPIC}-{damaged}"
         KeepFiles(f"{base.directory}/wal/{META_TOPIC}", 0, kept, move=False).run()
         generation = generation_of(answer.replica_of(base.node_id))
         identity = msgspec.structs.replace(identity, meta_generation=generation, replica_generations=answer.replica_generations)

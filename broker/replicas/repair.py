@@ -77,9 +77,10 @@ class KeepFiles:
 class DamagedFiles:
     """Keeps the segment files of damaged replicas in `quarantine/` of the data directory, for examination."""
 
-    __slots__ = ("_directory", "_disk")
+    __slots__ = ("_directory", "_disk", "_quarantine")
 
-    def __init__(self, directory: str, disk: Disk) -> None:
+    def __init__(self, directory: str, quarantine: str, disk: Disk) -> None:
+        self._quarantine = quarantine
         self._directory = directory
         self._disk = disk
 
@@ -89,7 +90,7 @@ class DamagedFiles:
         `shared`: another log has files in the same directory, that of a deleted topic which can be restored.
         """
         name = f"{folder_name(topic)}-{group.log.partition}-{group.group_id[:4].hex()}-{generation_of(group.core.replica)}"
-        target = f"{self._directory}/quarantine/{name}"
+        target = f"{self._quarantine}/{name}"
         unknown = group.log.topic != topic and not shared  # recovery found only journal frames of the group, so no log uses these files
         job = KeepFiles(f"{self._directory}/wal/{folder_name(topic)}", group.log.partition, target, unknown)
         future: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()

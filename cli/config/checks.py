@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from itertools import combinations
@@ -16,7 +17,7 @@ from broker.config import (
 from broker.remote.bucket import problems_of
 from broker.security.principals import parse_rules
 from cli.config.keys import NODE_TLS_KEYS
-from cli.config.resolve import KAFKA_RULES, as_given, data_dir, node_tls, parse_seed, principal_rules, split_address
+from cli.config.resolve import KAFKA_RULES, as_given, node_tls, parse_seed, principal_rules, split_address
 from cli.config.settings import Settings, cluster_enabled
 from wal.settings import BLOCK_BYTES
 
@@ -47,7 +48,7 @@ def check_relations(settings: Settings) -> None:
         nearest_size = segment - segment % BLOCK_BYTES
         problems.append(f"cluster.storage.wal_segment_size ({segment}) must be a multiple of {BLOCK_BYTES}; write {nearest_size}")
     problems.extend(problems_of(config.remote))
-    _check_wal_dir(settings)
+    _check_folders(settings)
     _check_protection(settings, config)
     problems.extend(_health_check_problems(config.health_check))
     problems.extend(
@@ -86,11 +87,16 @@ def check_relations(settings: Settings) -> None:
         problems.append(f"TLS between nodes needs {' and '.join(missing)}, too")
 
 
-def _check_wal_dir(settings: Settings) -> None:
-    """Refuse a log directory outside the data directory, which is not implemented."""
-    given, expected = settings.inputs.wal_dir, data_dir(settings) / "wal"
-    if given and Path(given).absolute() != expected:
-        settings.problems.append(f"cluster.storage.wal_dir is {given}, but the log is always in {expected}; to use another disk, move data_dir there")
+def _check_folders(settings: Settings) -> None:
+    """Each of them must be the only user of its directory."""
+    names = ("cluster.storage.journal_dir", "cluster.storage.wal_dir")
+    given = {name: Path(os.path.abspath(settings.text(name))) for name in names if settings.text(name)}
+    config = as_given(settings)
+    used = {"data_dir": config.data_dir, "cluster.storage.snapshot_dir": config.storage.snapshot_dir, **given}
+    for name, path in given.items():
+        inside = next((other for other, place in used.items() if other != name and place.is_relative_to(path)), "")
+        if inside:
+            settings.problems.append(f"{name} is {path}, which also contains {inside}; give it a directory of its own")
 
 
 def _health_check_problems(check: HealthCheckConfig) -> Iterator[str]:

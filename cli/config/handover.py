@@ -69,7 +69,8 @@ def _with_edited_file(config: NodeConfig, given: Mapping[str, object]) -> NodeCo
         "cluster.node_addr": join_address(config.raft_host, config.raft_port),
         "cluster.advertised_node_addr": config.advertised_raft_address,
         "cluster.seed_nodes": tuple(map(str, config.seeds)),
-        "cluster.storage.wal_dir": "",
+        "cluster.storage.wal_dir": config.storage.given_wal_dir,
+        "cluster.storage.journal_dir": config.storage.given_journal_dir,
         "cluster.storage.snapshot_dir": str(config.storage.snapshot_dir),
     }
     settings = load(kept, env, DEFAULT_FILE, config.kafka)

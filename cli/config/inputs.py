@@ -76,7 +76,6 @@ class Inputs:
     )
     node_key_file: str = key(Kind.PATH, "", "Private key of the certificate.", name="cluster.network.tls_key_file")
     node_ca_file: str = key(Kind.PATH, "", "Certificates of trusted authorities for connections between nodes.", name="cluster.network.tls_ca_file")
-    wal_dir: str = key(Kind.PATH, "", "Directory of the log; always data_dir/wal.", name="cluster.storage.wal_dir")
     wal_sync_mode: str = key(
         Kind.TEXT, "always", "Every record is fsynced, also with periodic.", choices=("always", "periodic"), name="cluster.storage.wal_sync_mode"
     )

@@ -28,6 +28,7 @@ from cli.config.logins import JaasFile
 from cli.config.resolve import data_dir, default_data_dir
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_environment, take_file
+from wal.logs.disks import FOLDERS
 
 
 def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:
@@ -78,8 +79,9 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
 def _read_paths(settings: Settings) -> None:
     if settings.in_worker:
         return  # the supervisor has read them
-    if os.path.abspath(settings.inputs.wal_dir) == os.path.abspath(data_dir(settings) / "wal"):
-        settings.values["cluster.storage.wal_dir"] = ""  # it follows data_dir, however that is read
+    for folder in FOLDERS:
+        if os.path.abspath(settings.text(f"cluster.storage.{folder}_dir")) == os.path.abspath(data_dir(settings) / folder):
+            settings.values[f"cluster.storage.{folder}_dir"] = ""  # it follows data_dir, however that is read
     for name, key in KEYS.items():
         if key.kind is Kind.PATH and (text := settings.text(name)):
             try:

@@ -23,7 +23,8 @@ def _effective(settings: Settings) -> dict[str, Value]:
         "data_dir": settings.inputs.data_dir or str(config.data_dir if config.data_dir.name != LOCAL_DATA_DIR.name else f"./{LOCAL_DATA_DIR}"),
         "cluster.enabled": config.cluster_enabled,
         "cluster.advertised_node_addr": config.advertised_raft_address,
-        "cluster.storage.wal_dir": settings.inputs.wal_dir or str(config.storage.wal_dir),
+        "cluster.storage.wal_dir": config.storage.given_wal_dir or str(config.storage.wal_dir),
+        "cluster.storage.journal_dir": config.storage.given_journal_dir or str(config.data_dir / "journal"),
         "cluster.storage.snapshot_dir": config.storage.given_snapshot_dir or str(config.storage.snapshot_dir),
     }
     return {**settings.values, **derived}

@@ -105,10 +105,12 @@ def _memory(info: Mapping[str, Any], members: Sequence[Mapping[str, Any]]) -> It
 
 
 def _machine(info: Mapping[str, Any], is_here: bool) -> list[Finding]:
+    from cli.ctl.doctor_disks import check_other_disks
     from cli.ctl.machine import check_clock, check_data_directory, check_open_files
 
     if is_here:
-        return [check_data_directory(info["paths"]["data"]), check_open_files(info["pid"]), check_clock(), _speed(info)]
+        data = info["paths"]["data"]
+        return [check_data_directory(data), *check_other_disks(data), check_open_files(info["pid"]), check_clock(), _speed(info)]
     if info.get("container"):
         place = "in a container"
         remedy = f"run {info['container']['exec']} kraft-ctl doctor"
@@ -136,6 +138,7 @@ def _configuration(flag: Path | None) -> Iterator[Finding]:
 def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
     """No node responds: look whether one could start here, and which of its seeds it would reach."""
     from cli.config import ConfigError, find_file, load, node_config
+    from cli.ctl.doctor_disks import check_disks_of_stopped_node
     from cli.ctl.machine import check_clock, check_connection, check_data_directory, check_ports_of_stopped_node
 
     logs = "on the machine of a node: systemctl status chronik; journalctl -u chronik -n 50. For a container: docker ps -a; docker logs CONTAINER"
@@ -149,6 +152,7 @@ def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
         return  # reported already
     yield from check_ports_of_stopped_node(found)
     yield check_data_directory(str(found.data_dir))
+    yield from check_disks_of_stopped_node(found)
     for seed in found.seeds:
         if seed.node_id != found.node_id:
             yield check_connection(f"node {seed.name}", seed.address, "Raft", "start that node, or correct seed_nodes; open the port in its firewall")

@@ -9,6 +9,8 @@ from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore
 from cli.config.kafka_directories import has_data
 from wal.filesystem import RealFileSystem
+from wal.logs.directory import NO_DATA
+from wal.logs.disks import is_content
 
 _OF_A_NODE = ("wal/*", "journal/*", "checkpoint_*", "catalog_*", "quarantine/*", "incarnation*", "promises*")
 
@@ -22,10 +24,10 @@ def leftovers(config: NodeConfig) -> Iterator[Path]:
 
 
 def _has_files(directory: Path) -> bool:
-    return has_data(directory) or any(any(directory.glob(pattern)) for pattern in _OF_A_NODE)
+    return has_data(directory) or any(path.name not in NO_DATA for pattern in _OF_A_NODE for path in directory.glob(pattern))
 
 
 def _has_only_waited(directory: Path) -> bool:
     """Whether its node was started without the flag, and stopped before it had a cluster."""
     identity = IdentityStore(RealFileSystem(), str(directory)).load()
-    return identity is not None and identity.state == "joining" and not any(directory.glob("wal/*"))
+    return identity is not None and identity.state == "joining" and not any(is_content(path.name) for path in directory.glob("wal/*"))

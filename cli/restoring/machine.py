@@ -128,10 +128,11 @@ class Machine:
     def _status(self, with_plan: bool) -> Status:
         plan = self.plan
         brokers = (replace(one, directory_id=share.directory_id) for one, share in zip(self._descriptions, self.shares, strict=True))
+        segments = self.config.storage.wal_dir
         return Status(
             self.wanted,
             tuple(brokers),
-            shutil.disk_usage(self.config.data_dir).free,
+            shutil.disk_usage(segments if segments.is_dir() else self.config.data_dir).free,
             cluster_id=plan.cluster_id if plan else "",
             lacks_plan=plan is None,
             plan=plan if with_plan else None,

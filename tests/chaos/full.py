@@ -164,7 +164,7 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
 def left_over(node: NodeProcess) -> list[str]:
     """Temporary files, deleted segments, and more journal files than usual."""
     data = node.directory / "data"
-    journal = sorted((data / "journal").iterdir())
+    journal = sorted((data / "journal").glob("journal_*"))
     return [str(path) for path in [*data.rglob("*.new"), *(data / "trash").glob("*"), *journal[4:]]]
 
 

@@ -12,10 +12,12 @@ from wal.checkpoints.writer import CheckpointWriter
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
 from wal.logs.checkpoint_draft import Checkpoints, Draft
+from wal.logs.disks import Disks
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import BackgroundJob, CheckpointJob, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
 from wal.logs.reclaim import Reclaim
+from wal.logs.stamps import Stamps
 from wal.logs.trash import Removals, Trash, TrashJob
 from wal.logs.write_behind import WriteBehind
 
@@ -23,6 +25,7 @@ from wal.logs.write_behind import WriteBehind
 class Store(Protocol):
     fs: FileSystem
     directory: str
+    disks: Disks
     disk_full: bool
     space_needed_bytes: int
     memory_entries: int
@@ -60,6 +63,7 @@ class Background:
         self._trash_last = False  # whether the last job was a step of the trash: unless the disk is full, they take turns with other work
         self.checkpoint_writer = CheckpointWriter(store.fs, store.directory, journal.settings.checkpoint_segments_max)
         self.running: BackgroundJob | None = None
+        self.stamps: Stamps | None = None  # once the directory is open
 
     def next_job(self, busy: bool) -> BackgroundJob | None:
         if self.running is not None:
@@ -127,13 +131,14 @@ class Background:
         return not (self._flushes.starved or self._store.disk_full or self._checkpoints.due) and taken < journal.file_bytes // 2
 
     def _plan_space(self) -> BackgroundJob:
-        return self._planned(SpaceJob(self._store.fs, self._store.directory, self._store.space_needed_bytes))
+        return self._planned(SpaceJob(self._store.fs, self._store.disks, self._store.space_needed_bytes))
 
     def _plan_pause(self) -> BackgroundJob:
         """A job that does nothing. The event loop runs before the next step, and the driver starts a flush if one is due."""
         return self._planned(BackgroundJob(self._store.fs, self._store.directory))
 
     def _planned(self, job: BackgroundJob, complete: Callable[[], None] | None = None) -> BackgroundJob:
+        job.disks = self._store.disks
         job.then(partial(self._done, job, complete))
         return job
 
@@ -170,7 +175,7 @@ class Background:
         """Check that the disk has room for two wide files and their reserve. Otherwise it counts as full, and the large entry waits."""
         self._flushes.wide_wanted = False
         needed_bytes = self._settings.widening_bytes
-        job = SpaceJob(self._store.fs, self._store.directory, needed_bytes)
+        job = SpaceJob(self._store.fs, self._store.disks, needed_bytes)
         job.size_bytes = needed_bytes - self._journal.reserve_bytes
         return self._planned(job, self._journal.widen)
 
@@ -239,6 +244,7 @@ class Background:
         checkpoint, unsynced = draft.checkpoint(), self._write_behind.unsynced
         replay, paths = checkpoint.replay_generation, list(unsynced)
         job = CheckpointJob(self.checkpoint_writer, checkpoint, draft.sealed, paths, draft.raft_files)
+        job.stamps = self.stamps
 
         def complete() -> None:
             for path in paths:

@@ -2,12 +2,14 @@
 
 Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`, `journal_mark`,
 `wal/<topic>/wal_<partition>_<segment>.log`, `.idx`, `raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied
-here). A new directory gets its format file last: if the file exists, the directory is complete.
+here), `stamps`. `journal` and `wal` may be on other disks (`wal.logs.disks`). A new directory gets its format file last: if the file exists, the
+directory is complete.
 """
 
 from __future__ import annotations
 
 import struct
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 from crc32c import crc32c
@@ -20,8 +22,10 @@ from wal.journal.mark import read_mark
 from wal.journal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, scan_file, scan_journal
 from wal.journal.references import References, open_and_fill_slots
 from wal.logs.converted import write_converted
+from wal.logs.disks import OWN_PREFIX, Disks, both_places, is_content
 from wal.logs.early import cut_segment
 from wal.logs.orphans import find_orphans
+from wal.logs.stamps import Stamps
 from wal.region import RegionWriter
 from wal.segments.rewriting import WORK_DIRECTORY
 from wal.segments.segment import segment_name
@@ -34,6 +38,11 @@ FORMAT_VERSION = 2
 """To change the format follow the numbered guide in docs/formats/README.md."""
 RANGES_VERSION = 3
 """Of a directory whose logs may have ranges (`wal.gaps`) and references. Until then a node can go back to a release that knows neither."""
+
+FOLDER_LOCK = f"{OWN_PREFIX}lock"
+NO_DATA = frozenset({"lost+found", FOLDER_LOCK})
+"""What `journal` and `wal` of a new directory may contain."""
+CHECK_TRIES = 5
 
 _FORMAT = struct.Struct("<8sHHIQ")
 _CRC = struct.Struct("<I")
@@ -51,6 +60,7 @@ class OpenedDirectory:
     files: list[JournalFile]
     scan: JournalScan
     replay: Replay
+    stamps: Stamps
 
 
 def open_directory(fs: FileSystem, directory: str, settings: WalSettings) -> OpenedDirectory:
@@ -64,20 +74,61 @@ def open_directory(fs: FileSystem, directory: str, settings: WalSettings) -> Ope
         lock = fs.lock(f"{directory}/lock")
     except OSError as error:
         raise DataDirectoryError(f"{directory} is not usable as data directory: {error}: make it writable for this user or choose another") from error
+    locks = ExitStack()
+    locks.callback(lock.close)
     try:
-        return _open_locked(fs, directory, settings, lock)
+        disks = Disks(fs, directory, settings)
+        _check_reachable(fs, disks)
+        for name in disks.apart:  # a copy of the directory has the same links
+            locks.callback(_lock_folder(fs, f"{directory}/{name}").close)
+        return _open_locked(fs, disks, settings, locks)
     except BaseException:
-        lock.close()
+        locks.close()
         raise
 
 
-def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lock) -> OpenedDirectory:
+def _check_reachable(fs: FileSystem, disks: Disks) -> None:
+    for name in disks.apart:
+        if not fs.exists(f"{disks.directory}/{name}"):
+            text = f"{disks.directory}/{name} is a link to a folder that does not exist"
+            raise DataDirectoryError(f"{text}: mount its disk, or correct the link (docs/operations/disks.md)")
+
+
+def _lock_folder(fs: FileSystem, folder: str) -> Lock:
+    try:
+        return fs.lock(f"{folder}/{FOLDER_LOCK}")
+    except OSError as error:
+        raise DataDirectoryError(f"{folder} is not usable: {error}: mount its disk, and make it writable for this user") from error
+
+
+def check_folders(fs: FileSystem, directory: str) -> None:
+    """Raise DataDirectoryError if `journal` or `wal` is not the one of this directory. Read-only; also while a node runs, and raises the count."""
+    disks = Disks(fs, directory, WalSettings())
+    _check_reachable(fs, disks)
+    salt = read_salt(fs, directory)
+    if not salt:
+        return
+    for _ in range(CHECK_TRIES - 1):
+        with suppress(DataDirectoryError):
+            Stamps(fs, directory, salt, disks.apart).check()
+            return
+    Stamps(fs, directory, salt, disks.apart).check()
+
+
+def _open_locked(fs: FileSystem, disks: Disks, settings: WalSettings, lock: Lock) -> OpenedDirectory:
+    directory = disks.directory
     for name in fs.list(directory):
         if name.endswith(".new"):
             fs.remove(f"{directory}/{name}")  # left over from a crash
-    for name in fs.list(f"{directory}/{WORK_DIRECTORY}"):
-        fs.remove(f"{directory}/{WORK_DIRECTORY}/{name}")
     version, salt = _check_format(fs, directory, settings)
+    stamps = Stamps(fs, directory, salt, disks.apart)
+    journal = f"{directory}/journal"
+    if not fs.exists(journal):
+        raise DataDirectoryError(f"{journal} is missing, with the newest records and votes: restore it, or move {directory} away and join again")
+    stamps.check()
+    for folder in both_places(directory, WORK_DIRECTORY):
+        for name in fs.list(folder):
+            fs.remove(f"{folder}/{name}")
     _adopt_folders(fs, f"{directory}/wal")
     loaded = load_checkpoint(fs, directory)
     checkpoint = loaded.checkpoint
@@ -91,14 +142,17 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
     scan = scan_journal(scanned, checkpoint.flush_number, checkpoint.flush_generation >= checkpoint.replay_generation, mark)
     replay = Replay(checkpoint, References(fs, directory))
     replay.run(scan)
+    for group in replay.groups.values():
+        _check_segments(fs, directory, group)
+    if not loaded.problem:  # the previous checkpoint may name files that were removed since
+        _check_complete(stamps, directory, replay, checkpoint)
+    stamps.begin()
     if replay.empty_slots:
         open_and_fill_slots(fs, RegionWriter(settings.buffer_bytes), replay.empty_slots, settings.direct)
     if version == 1:
         write_converted(fs, directory, {group_id[:16] for group_id in replay.groups})
     if version < FORMAT_VERSION:
         _write_format(fs, f"{directory}/format", salt)  # from now on older programs refuse the directory instead of misreading it
-    for group in replay.groups.values():
-        _check_segments(fs, directory, group)
     orphans = find_orphans(fs, directory, checkpoint, replay.groups.values())  # after damage they stay, and must not be overwritten
     if not replay.lost and not loaded.problem:
         replay.removals += orphans
@@ -109,7 +163,16 @@ def _open_locked(fs: FileSystem, directory: str, settings: WalSettings, lock: Lo
         active = group.durable.segments.active
         if active is not None and not group.durable.quarantined and not loaded.problem:
             cut_segment(fs, f"{directory}/wal/{folder_name(group.topic)}/{segment_name(group.partition, active.number)}", active.end_position)
-    return OpenedDirectory(lock, salt, checkpoint, loaded.sequence, _problem(loaded), files, scan, replay)
+    return OpenedDirectory(lock, salt, checkpoint, loaded.sequence, _problem(loaded), files, scan, replay, stamps)
+
+
+def _check_complete(stamps: Stamps, directory: str, replay: Replay, checkpoint: Checkpoint) -> None:
+    """Blame each new damage on one of the two folders."""
+    reasons = [group.durable.quarantined for group in replay.groups.values() if group.damaged]
+    if replay.lost != checkpoint.lost:
+        reasons.append(replay.lost)
+    for reason in reasons:
+        stamps.check_complete("wal" if f"{directory}/wal/" in reason else "journal", reason)
 
 
 def _problem(loaded: LoadedCheckpoint) -> str:
@@ -121,7 +184,8 @@ def _check_format(fs: FileSystem, directory: str, settings: WalSettings) -> tupl
     path = f"{directory}/format"
     found, problem = read_twofold(fs, path, _unpack_format)
     if not found and not problem:
-        check_space(fs, directory, settings.journal_file_bytes + 4 * BLOCK_BYTES, "to start")
+        journal = f"{directory}/journal"
+        check_space(fs, journal if fs.is_apart(journal) else directory, settings.journal_file_bytes + 4 * BLOCK_BYTES, "to start")
         return FORMAT_VERSION, _make_directory(fs, directory, path)
     if not found:
         raise DataDirectoryError(f"{problem}: restore it, or move {directory} away and let the node join again")
@@ -166,7 +230,7 @@ def read_salt(fs: FileSystem, directory: str) -> int:
 
 def _adopt_folders(fs: FileSystem, directory: str) -> None:
     """Rename the folders of topics that another system has spelled in its own way."""
-    present = set(fs.list(directory))
+    present = set(filter(is_content, fs.list(directory)))
     for name in sorted(present):
         wanted = folder_name(name_of_folder(name))
         if wanted not in present:
@@ -177,7 +241,10 @@ def _adopt_folders(fs: FileSystem, directory: str) -> None:
 def _make_directory(fs: FileSystem, directory: str, path: str) -> int:
     if fs.exists(f"{directory}/meta.properties"):
         raise DataDirectoryError(f"{directory} belongs to Apache Kafka (meta.properties is there): choose another data directory")
-    if any(journal_number(name) is not None for name in fs.list(f"{directory}/journal")) or fs.list(f"{directory}/wal"):
+    for folder in (f"{directory}/journal", f"{directory}/wal"):
+        if fs.is_apart(folder) and set(fs.list(folder)) - NO_DATA:
+            raise DataDirectoryError(f"{folder} has files, but {directory} is new: mount the disk of the data directory, or link an empty folder")
+    if any(journal_number(name) is not None for name in fs.list(f"{directory}/journal")) or set(fs.list(f"{directory}/wal")) - NO_DATA:
         raise DataDirectoryError(f"{directory} has data but no format file: restore {path} from where it was lost, or choose another data directory")
     try:
         for name in ("journal", "wal", "trash"):
@@ -197,8 +264,6 @@ def _read_journal(
     files: list[JournalFile] = []
     scanned: list[ScannedFile] = []
     folder = f"{directory}/journal"
-    if not fs.exists(folder):
-        raise DataDirectoryError(f"{folder} is missing, with the newest records and votes: restore it, or move {directory} away and join again")
     for name in fs.list(folder):
         path = f"{folder}/{name}"
         number = journal_number(name)

@@ -18,8 +18,10 @@ from wal.entry import Buffer, GroupId
 from wal.filesystem import File, FileSystem, check_space, parent
 from wal.frame import Item
 from wal.journal.journal import BlockHeader, JournalFile, make_journal_file, pack_block, padded
+from wal.logs.disks import Disks
 from wal.logs.early import EarlyWrites, Withdrawal
 from wal.logs.group_log import GroupLog
+from wal.logs.stamps import Stamps
 from wal.region import RegionWriter
 from wal.segments.segment import Describe, PieceTask, index_name, parse_segment_name, read_segment_header, segment_name
 from wal.settings import WalSettings
@@ -119,14 +121,16 @@ def _nothing() -> None:
 class BackgroundJob:
     """Base of background jobs: converts temporary errors into TemporaryError, and measures the free space.
 
-    `failure`: that error; the loop thread sees it and plans the work again.
+    `failure`: that error; the loop thread sees it and plans the work again. `root`: a path on the disk that the job writes to.
+    `disks`: all that are measured; None: only that one.
     """
 
-    __slots__ = ("_complete", "failure", "free_bytes", "fs", "root", "size_bytes")
+    __slots__ = ("_complete", "disks", "failure", "free_bytes", "fs", "root", "size_bytes")
 
     def __init__(self, fs: FileSystem, root: str) -> None:
         self.fs = fs
         self.root = root
+        self.disks: Disks | None = None
         self.size_bytes = 0
         self.failure: TemporaryError | None = None
         self.free_bytes = 0
@@ -139,7 +143,7 @@ class BackgroundJob:
     def run(self) -> None:
         try:
             self.work()
-            self.free_bytes = self.fs.free_bytes(self.root)
+            self.free_bytes = self.fs.free_bytes(self.root) if self.disks is None else self.disks.free_bytes()
         except TemporaryError as temporary:
             self.failure = temporary
             raise
@@ -194,7 +198,7 @@ class WriteBehindJob(BackgroundJob):
 class CheckpointJob(BackgroundJob):
     """fsync the segments, write the checkpoint, then update the human-readable copies of hard states."""
 
-    __slots__ = ("_paths", "_raft_files", "_sealed", "_writer", "checkpoint")
+    __slots__ = ("_paths", "_raft_files", "_sealed", "_writer", "checkpoint", "stamps")
 
     def __init__(
         self, writer: CheckpointWriter, checkpoint: Checkpoint, sealed: Rows, paths: Sequence[str], raft_files: Sequence[GroupRecord]
@@ -206,6 +210,7 @@ class CheckpointJob(BackgroundJob):
         self._sealed = sealed
         self._paths = paths
         self._raft_files = raft_files
+        self.stamps: Stamps | None = None
 
     def work(self) -> None:
         directories: dict[str, None] = {}
@@ -220,7 +225,11 @@ class CheckpointJob(BackgroundJob):
             directories[parent(path)] = None
         for directory in directories:
             self.fs.sync_directory(directory)
+        if self.stamps is not None:
+            self.stamps.advance()
         self._writer.write(self.checkpoint, self._sealed)
+        if self.stamps is not None:
+            self.stamps.checkpoint_written()
         for record in self._raft_files:
             write_raft_file(self.fs, f"{self.root}/wal/{folder_name(record.topic)}/raft_{record.partition}", record)
 
@@ -245,18 +254,21 @@ class RemovalJob(BackgroundJob):
     """Move files of deleted groups and trimmed segments to the trash. `moved`: what was moved so far, also after a failure, as (removal, path of a
     segment or index, its path in the trash)."""
 
-    __slots__ = ("_used", "moved", "paths", "removals")
+    __slots__ = ("_trash", "_used", "moved", "paths", "removals")
 
-    def __init__(self, fs: FileSystem, root: str, removals: Sequence[Removal], paths: Sequence[str], used: Set[tuple[str, int, int]]) -> None:
+    def __init__(
+        self, fs: FileSystem, root: str, trash: str, removals: Sequence[Removal], paths: Sequence[str], used: Set[tuple[str, int, int]]
+    ) -> None:
         """`paths`: surplus journal files to delete. `used`: (topic, partition, number) of segments that stay, even if their headers are damaged."""
         super().__init__(fs, root)
         self.removals = removals
         self.paths = paths
+        self._trash = trash
         self._used = used
         self.moved: list[tuple[Removal, str, str]] = []
 
     def work(self) -> None:
-        self.fs.mkdir(f"{self.root}/trash")
+        self.fs.mkdir(self._trash)
         by_topic: dict[str, list[Removal]] = {}
         for removal in self.removals:
             by_topic.setdefault(removal.topic, []).append(removal)
@@ -280,7 +292,7 @@ class RemovalJob(BackgroundJob):
                     fs.remove(copy)
         if len(self.moved) > moved_before:
             fs.sync_directory(directory)
-            fs.sync_directory(f"{self.root}/trash")
+            fs.sync_directory(self._trash)
         if names and not fs.list(directory):
             fs.rmdir(directory)
 
@@ -293,7 +305,7 @@ class RemovalJob(BackgroundJob):
             return
         for source in (path, index_name(path)):
             if self.fs.exists(source):
-                target = f"{self.root}/trash/{removal.topic_id.hex()}_{source.rpartition('/')[2]}"
+                target = f"{self._trash}/{removal.topic_id.hex()}_{source.rpartition('/')[2]}"
                 self.moved.append((removal, source, target))
                 self.fs.rename(source, target)
 
@@ -301,11 +313,13 @@ class RemovalJob(BackgroundJob):
 class SpaceJob(BackgroundJob):
     """Check whether there is enough space again."""
 
-    __slots__ = ("_needed_bytes",)
+    __slots__ = ("_measured", "_needed_bytes")
 
-    def __init__(self, fs: FileSystem, root: str, needed_bytes: int) -> None:
-        super().__init__(fs, root)
+    def __init__(self, fs: FileSystem, disks: Disks, needed_bytes: int) -> None:
+        super().__init__(fs, disks.directory)
+        self._measured = disks
         self._needed_bytes = needed_bytes
 
     def work(self) -> None:
-        check_space(self.fs, self.root, self._needed_bytes, ACCEPT_AGAIN)
+        space = self._measured.tightest()
+        check_space(self.fs, space.path, self._needed_bytes - space.credit_bytes, ACCEPT_AGAIN)

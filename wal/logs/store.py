@@ -23,6 +23,7 @@ from wal.journal.mark import open_mark
 from wal.logs.background import Background
 from wal.logs.checkpoint_draft import Checkpoints
 from wal.logs.directory import open_directory
+from wal.logs.disks import Disks
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
 from wal.logs.reclaim import Reclaim
@@ -55,6 +56,7 @@ class WalStore:
         self.fs = fs
         self.directory = directory
         self.settings = settings
+        self.disks = Disks(fs, directory, settings)
         self._logs: dict[GroupId, GroupLog] = {}
         self.groups = cast(dict[GroupId, api.GroupLog], self._logs)
         self.quarantined: dict[GroupId, api.GroupLog] = {}
@@ -69,7 +71,7 @@ class WalStore:
         self.recovery_notes: list[str] = []
         self._lock: Lock | None = None
         self._journal = Journal(f"{directory}/journal", settings, 0, 0, 1)
-        self._write_behind = WriteBehind(self, fs, directory, settings, describe)
+        self._write_behind = WriteBehind(self, fs, self.disks, settings, describe)
         self.cache = self._write_behind.cache
         self._deleting: dict[GroupLog, None] = {}
         self._numbers = NumberTable()
@@ -115,7 +117,8 @@ class WalStore:
             self._flushes.generation = scan.blocks[-1].header.generation if scan.blocks else checkpoint.flush_generation
             self._checkpoints.sequence = opened.sequence
             self._background.checkpoint_writer.continue_after(checkpoint)
-            self._checkpoints.wanted = bool(opened.problem)
+            self._background.stamps = opened.stamps
+            self._checkpoints.wanted = bool(opened.problem or opened.stamps.losing)
             self._removals.pending = opened.replay.removals
             for deleted in opened.replay.deleted:
                 self._checkpoints.group_deleted(deleted, scan.last_number)
@@ -144,7 +147,7 @@ class WalStore:
             self._flushes.enter_next()
             self._seal_recovered()
             self._trash.recover()
-            self.note_space(self.fs.free_bytes(self.directory))
+            self.note_space(self.disks.free_bytes())
         except BaseException:
             self._close_files()
             raise
@@ -296,7 +299,7 @@ class WalStore:
         settings = self.settings
         if entry_bytes <= settings.ordinary_bytes_max or self._journal.file_bytes > settings.journal_file_bytes:
             return 0
-        return max(settings.widening_bytes - self.fs.free_bytes(self.directory), 0)
+        return max(settings.widening_bytes - self.disks.free_bytes(), 0)
 
     def note_no_space(self, size_bytes: int) -> None:
         self.disk_full = True

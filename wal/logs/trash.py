@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence, Set
 from wal.checkpoints.checkpoint import Removal
 from wal.entry import GroupId, group_id
 from wal.filesystem import FileSystem
+from wal.logs.disks import beside_segments, both_places
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import BackgroundJob, RemovalJob
 from wal.segments.read_job import SegmentAccess
@@ -65,13 +66,14 @@ class Trash:
     def __init__(self, fs: FileSystem, root: str) -> None:
         self._fs = fs
         self._root = root
-        self.directory = f"{root}/trash"
+        self.directory = beside_segments(fs, root, "trash")
         self.waiting: list[tuple[int, str]] = []  # (due ms, path), a heap
 
     def recover(self) -> None:
         """Delete what an earlier run has left, without delay."""
-        for name in self._fs.list(self.directory):
-            self.add(f"{self.directory}/{name}", 0)
+        for folder in both_places(self._root, "trash"):
+            for name in self._fs.list(folder):
+                self.add(f"{folder}/{name}", 0)
 
     def add(self, path: str, due_ms: int) -> None:
         heapq.heappush(self.waiting, (due_ms, path))
@@ -123,7 +125,7 @@ class Removals:
     def next_job(self) -> RemovalJob:
         """Call `complete` after the job, or `moved` if it failed."""
         removals = self.pending[:REMOVALS_PER_JOB]
-        return RemovalJob(self._fs, self._root, removals, list(self.surplus), self._used(removals))
+        return RemovalJob(self._fs, self._root, self._trash.directory, removals, list(self.surplus), self._used(removals))
 
     def _used(self, removals: Sequence[Removal]) -> Set[tuple[str, int, int]]:
         """The segments of other logs beside those of deleted groups: a topic that was deleted may have a successor of the same name."""

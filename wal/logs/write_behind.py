@@ -14,6 +14,7 @@ from chronik._base.errors import check
 from wal.entry import Entry
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
+from wal.logs.disks import Disks
 from wal.logs.early import Withdrawal
 from wal.logs.group_log import GroupLog, Owner
 from wal.logs.jobs import WriteBehindJob
@@ -38,6 +39,7 @@ class WriteBehind:
     __slots__ = (
         "_describe",
         "_directory",
+        "_disk",
         "_fs",
         "_owner",
         "_settings",
@@ -50,10 +52,11 @@ class WriteBehind:
         "unsynced",
     )
 
-    def __init__(self, owner: Owner, fs: FileSystem, directory: str, settings: WalSettings, describe: Describe) -> None:
+    def __init__(self, owner: Owner, fs: FileSystem, disks: Disks, settings: WalSettings, describe: Describe) -> None:
         self._owner = owner
         self._fs = fs
-        self._directory = directory
+        self._directory = disks.directory
+        self._disk = disks.segments
         self._settings = settings
         self._describe = describe
         self._writer = RegionWriter(settings.buffer_bytes)
@@ -91,7 +94,7 @@ class WriteBehind:
 
     def plan(self, logs: Sequence[GroupLog], journal: Journal, urgent: bool) -> WriteBehindJob | None:
         """Plan the next step for each of `logs`, within the limits of one job. `urgent`: committed entries cannot wait for later ones."""
-        job = WriteBehindJob(self._fs, self._directory, self._writer, self._describe, self._settings)
+        job = WriteBehindJob(self._fs, self._disk, self._writer, self._describe, self._settings)
         for log in logs:
             if job.size_bytes >= JOB_BYTES or len(job.tasks) >= JOB_GROUPS:
                 break

@@ -107,7 +107,7 @@ class WriteOnce:
             frames.log.early_index = pieces[-1].task.entries[-1].index
             size += sum([piece.task.size for piece in pieces])
         writes = [chosen.write for chosen in self._chosen]
-        return EarlyWrites(self._access.fs, self._journal.directory, self._settings.direct, writes, size, self._journal.reserve_bytes + size)
+        return EarlyWrites(self._access.fs, self._access.directory, self._settings.direct, writes, size, self._journal.reserve_bytes + size)
 
     def _references(self, chosen: Chosen, file: JournalFile) -> dict[int, Item]:
         """By the index of their entry."""

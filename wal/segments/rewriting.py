@@ -22,6 +22,7 @@ from wal.entry import RANGE, Entry, EntryKind
 from wal.filesystem import FileSystem, check_space
 from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, Item, entry_of
 from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap, first_index, joined
+from wal.logs.disks import beside_segments
 from wal.region import RegionWriter
 from wal.segments.durable import DurableLog
 from wal.segments.segment import (
@@ -109,7 +110,7 @@ class Order(msgspec.Struct, array_like=True, frozen=True):
         return msgspec.msgpack.encode(cls(files.root, files.topic, *files.group, files.settings, list(infos), number, files.ranges))
 
     def files(self, fs: FileSystem, describe: Describe) -> SegmentFiles:
-        aside = f"{self.root}/{WORK_DIRECTORY}"
+        aside = beside_segments(fs, self.root, WORK_DIRECTORY)
         return SegmentFiles(fs, self.root, self.topic, (self.topic_id, self.partition), describe, self.settings, aside, self.ranges)
 
 
@@ -209,7 +210,7 @@ class RewriteJob:
         if found.changed:
             if files.fs.exists(target):
                 raise FileExistsError(errno.EEXIST, "a segment of this number exists already", target)
-            source = f"{files.root}/{WORK_DIRECTORY}/{segment_name(files.group[1], self.number)}"
+            source = f"{beside_segments(files.fs, files.root, WORK_DIRECTORY)}/{segment_name(files.group[1], self.number)}"
             files.fs.rename(source, target)
             files.fs.rename(index_name(source), index_name(target))
             files.fs.sync_directory(files.directory)

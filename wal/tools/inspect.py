@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from os import PathLike, fspath, sep
 from typing import NamedTuple
 
-from chronik._base.errors import DamageError
+from chronik._base.errors import DamageError, DataDirectoryError
 from wal.checkpoints.catalog import catalog_sequence, unpack_catalog
 from wal.checkpoints.checkpoint import Checkpoint, SegmentRecord, checkpoint_sequence, load_checkpoint, read_checkpoint
 from wal.filesystem import FileSystem, RealFileSystem, parent, read_file
@@ -20,7 +20,7 @@ from wal.frame import HEADER_BYTES, BadFrame, FrameKind, Header
 from wal.gaps import first_index
 from wal.journal.journal import journal_number
 from wal.journal.recovery import scan_journal
-from wal.logs.directory import read_salt
+from wal.logs.directory import check_folders, read_salt
 from wal.segments.segment import SegmentHeader, SegmentReader, check_index, parse_segment_name, segment_name, unpack_segment_header
 from wal.settings import BLOCK_BYTES
 from wal.snapshot import load_snapshot, snapshot_index
@@ -179,6 +179,7 @@ def verify(path: Path, progress: Progress | None = None, fs: FileSystem | None =
             root = f"{place.directory}/journal"
         elif not fs.exists(root):
             raise FileNotFoundError(root)
+    report.problems += _folder_problems(fs, root)
     sizes = {file: _size(fs, file) for file in find_files(fs, root)}
     total, done = sum(sizes.values()), 0
 
@@ -210,6 +211,16 @@ def verify(path: Path, progress: Progress | None = None, fs: FileSystem | None =
     for directory in sorted({*checkpoints, *map(parent, journals)}):
         _verify_references(fs, directory, root, report)
     return report
+
+
+def _folder_problems(fs: FileSystem, root: str) -> Iterator[Problem]:
+    """What would stop the start of the data directory `root`, or of those in it."""
+    for directory in (root, *(f"{root}/{name}" for name in fs.list(root) if name != "lost+found")):
+        try:
+            if fs.exists(f"{directory}/format"):
+                check_folders(fs, directory)
+        except DataDirectoryError as error:
+            yield Problem(directory, 0, str(error), False)
 
 
 def _verify_file(fs: FileSystem, file: str, checkpoints: dict[str, Checkpoint | None], report: VerifyReport, advance: Callable[[int], None]) -> None:

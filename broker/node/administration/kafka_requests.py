@@ -32,7 +32,7 @@ class Administration:
         self._leadership.carry_out(TransferLeader(group, leader, target, "requested by an administrator"))
 
     def disk_bytes(self) -> tuple[int, int]:
-        usage = shutil.disk_usage(self.log_dir)
+        usage = shutil.disk_usage(f"{self.log_dir}/wal")
         return usage.total, usage.free
 
     def replica_sizes(self) -> Iterator[ReplicaSize]:

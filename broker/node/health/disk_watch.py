@@ -1,27 +1,32 @@
-"""Free space and speed of the disk with the data directory, for health checks."""
+"""Free space and speed of the disks of the data directory, for health checks."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
+from collections.abc import Iterator
 from functools import partial
 
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import OneAtATime, Spawn
-from broker.node.health.problems import DEGRADED, Problem, disk_problem
+from broker.node.health.problems import DEGRADED, Problem, disk_problem, of_other_disk
 from wal.api import WalStore
-from wal.filesystem import FileSystem
+from wal.logs.disks import Disks, Space
 
 MEASURE_EVERY_MS = 2_000
 SLOW_MS = 1_000
 
 
 class DiskWatch:
-    """Measures on a thread, because a disk that hangs would stop the event loop. `slowest_flush`: in ms, of the last minute."""
+    """Measures on a thread, because a disk that hangs would stop the event loop. `slowest_flush`: in ms, of the last minute.
 
-    def __init__(self, files: FileSystem, directory: str, store: WalStore, slowest_flush: RecentMaximum, spawn: Spawn) -> None:
-        self._files = files
-        self._directory = directory
+    `free_bytes` and `total_bytes` are those of the disk with the segments, which limits what the node can hold.
+    """
+
+    def __init__(self, disks: Disks, store: WalStore, slowest_flush: RecentMaximum, spawn: Spawn) -> None:
+        self._disks = disks
+        self._measured: list[tuple[Space, int]] = []  # with the size of each disk
         self._store = store
         self._slowest_flush = slowest_flush
         self._next_ms = 0
@@ -33,8 +38,12 @@ class DiskWatch:
     def measure(self) -> None:
         """Blocks."""
         try:
-            self.free_bytes = self._files.free_bytes(self._directory)
-            self.total_bytes = shutil.disk_usage(self._directory).total
+            spaces = self._disks.spaces()
+            device = os.stat(spaces[0].path).st_dev
+            others = [space for space in spaces[1:] if os.stat(space.path).st_dev != device]
+            self._measured = [(space, shutil.disk_usage(space.path).total) for space in (spaces[0], *others)]
+            self.free_bytes = spaces[0].free_bytes
+            self.total_bytes = self._measured[0][1]
         except OSError as error:
             self._error = f"the data directory is not readable: {error}"
         else:
@@ -48,15 +57,23 @@ class DiskWatch:
     def problems(self, flushing_ms: int, pause_ms: int) -> list[Problem]:
         """`flushing_ms`: how long the running fsync has taken so far. `pause_ms`: longest pause of the event loop in the last minute. The end of an
         fsync is noticed only after such a pause, which is not the fault of the disk."""
-        store, found = self._store, []
+        found = []
         if self._error:
             found.append(Problem("disk_failed", DEGRADED, self._error, "check the disk and the mounts of this machine"))
-        space = disk_problem(self._directory, self.free_bytes, self.total_bytes, store.space_needed_bytes, store.disk_full)
-        if space is not None:
-            found.append(space)
+        found += self._space_problems()
         finished_ms = self._slowest_flush.get()[0]
         slowest_ms = max(flushing_ms, finished_ms if finished_ms >= pause_ms + SLOW_MS else 0)
         if slowest_ms >= SLOW_MS:
             text = f"the disk is slow: an fsync took {slowest_ms} ms{' and is not finished' if flushing_ms >= SLOW_MS else ''}"
             found.append(Problem("disk_slow", DEGRADED, text, "look for other programs that use the disk, and check the disk; producers wait for it"))
         return found
+
+    def _space_problems(self) -> Iterator[Problem]:
+        measured = self._measured or [(Space(self._disks.segments, 0), 0)]
+        tightest = min((space for space, _ in measured), key=lambda space: space.usable_bytes)
+        for space, total_bytes in measured:
+            needed_bytes = max(self._store.space_needed_bytes - space.credit_bytes, 0)
+            is_full = self._store.disk_full and space is tightest
+            problem = disk_problem(space.path, space.free_bytes, total_bytes, needed_bytes, is_full)
+            if problem is not None:
+                yield problem if space.path == self._disks.segments else of_other_disk(problem, space.path)

@@ -66,7 +66,7 @@ class Health:
         self._progress = progress
         self._notes = notes
         self.local_tasks = LocalTasks(base)
-        self.disk = DiskWatch(base.files, base.directory, base.store, base.slowest_flush, base.tasks.spawn)
+        self.disk = DiskWatch(base.store.disks, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port

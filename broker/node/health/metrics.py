@@ -99,7 +99,7 @@ def _node(base: NodeBase, progress: Progress, health: Health) -> Iterator[Family
     yield gauge("chronik_wal_memory_bytes", "Bytes of entries that are not in segments yet.", store.memory_bytes)
     yield gauge("chronik_wal_memory_limit_bytes", "Above this chronik_wal_memory_bytes, producers are slowed down.", store.memory_limit_bytes)
     yield gauge("chronik_wal_disk_full", "1 while records are refused for lack of space.", store.disk_full)
-    yield gauge("chronik_disk_free_bytes", "Free space in the data directory.", health.disk.free_bytes)
+    yield gauge("chronik_disk_free_bytes", "Free space on the disk with the segments.", health.disk.free_bytes)
     yield gauge("chronik_quarantined_replicas", "Replicas with damaged files.", sum(bool(log.quarantined) for log in store.groups.values()))
     if progress.member is not None:
         if base.config.remote.url:

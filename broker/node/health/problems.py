@@ -85,6 +85,12 @@ def disk_problem(directory: str, free_bytes: int, total_bytes: int, needed_bytes
     return None
 
 
+def of_other_disk(problem: Problem, path: str) -> Problem:
+    """The same for a disk without segments. It has a code of its own, because deleting records frees nothing there."""
+    action = f"remove other programs' files from the disk of {path}, or make it larger; the node continues by itself"
+    return msgspec.structs.replace(problem, code=f"other_{problem.code}", action=action)
+
+
 def quorum_problem(voters: Collection[int], alive: Collection[int], leader: int) -> Problem | None:
     """A quorum of `__meta` that is lost, or that the next failure would end."""
     responding = sum(voter in alive for voter in voters)

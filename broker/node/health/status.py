@@ -86,6 +86,8 @@ class NodeView:
     def ready(self, exclude: Sequence[str] = ()) -> tuple[int, Json]:
         """Ready unless the node is unhealthy. `exclude`: codes of problems that do not count."""
         progress, meta = self._progress, self.meta
+        if "disk_full" in exclude:
+            exclude = (*exclude, "other_disk_full")
         problems = [problem for problem in self._health.problems() if problem.severity == UNHEALTHY and problem.code not in exclude]
         if not problems:
             return 200, {"status": "ready"}
@@ -220,7 +222,12 @@ class NodeView:
             "security_protocol": self._protocol(config.open_listeners[0]),
             "acls": acls_are_enforced(base.image(), config.kafka),
             "security_warnings": [one.why_closed for one in config.listeners if one.closed] + open_ports(config, base.settings, base.image()),
-            "paths": {"data": str(config.data_dir), "wal": str(config.storage.wal_dir), "snapshots": str(config.storage.snapshot_dir)},
+            "paths": {
+                "data": str(config.data_dir),
+                "wal": str(config.storage.wal_dir),
+                "journal": str(config.data_dir / "journal"),
+                "snapshots": str(config.storage.snapshot_dir),
+            },
             "disk": {"total_bytes": disk.total_bytes, "free_bytes": disk.free_bytes, "full": base.store.disk_full},
             "machine": _machine(),
             "container": self._container(),

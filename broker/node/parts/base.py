@@ -30,6 +30,7 @@ from broker.settings.live import LiveSettings, static_settings
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.records.reader import newest_timestamp
 from wal.filesystem import write_durably
+from wal.logs.disks import beside_segments
 from wal.logs.store import WalStore
 from wal.metrics import Histogram
 from wal.segments.rewriting import WORK_DIRECTORY
@@ -64,10 +65,11 @@ class NodeBase:
         settings = replace(settings, overhead_bytes_max=min(settings.overhead_bytes_max, self.memory.limit_bytes // 16))
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
+        self.quarantine = beside_segments(self.files, self.directory, "quarantine")
         self.incarnation = self._next_incarnation()
         self.disk = environment.open_disk()
         start = environment.start_helper
-        self.start_helper = partial(start, f"{self.directory}/{WORK_DIRECTORY}") if start is not None else None
+        self.start_helper = partial(start, beside_segments(self.files, self.directory, WORK_DIRECTORY)) if start is not None else None
         self.random = environment.random
         self.buckets = environment.buckets
         self.stats = NetworkStats(self.troubles)

@@ -112,7 +112,9 @@ class Member:
 
         self.leadership = Leadership(self.driver, base.leaders, base.image, base.settings, base.links, base.tasks)
         self._reassignments = Reassignments(self.replicas, self.leadership, base.controller, base.image, base.links, base.tasks)
-        self._repair = Repair(self.replicas, base.controller, base.image, base.links, base.tasks, DamagedFiles(base.directory, base.disk))
+        self._repair = Repair(
+            self.replicas, base.controller, base.image, base.links, base.tasks, DamagedFiles(base.directory, base.quarantine, base.disk)
+        )
         self._throttling = Throttling(self.driver, self.replicas.by_id, base.settings, MoveLimits(base.image, base.leaders), base.links, base.tasks)
         base.leaders.add_listener(self._throttling.update)
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)

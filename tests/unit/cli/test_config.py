@@ -165,7 +165,6 @@ def test_encryption_needs_all_its_files():
 
 def test_unsupported_storage_settings_are_reported(tmp_path):
     where = {"data_dir": str(tmp_path)}
-    assert "move data_dir there" in problems({**where, "cluster.storage.wal_dir": "/mnt/ssd"})[0]
     assert node_config(load({**where, "cluster.storage.wal_dir": str(tmp_path / "wal")}, {}, None)).storage.wal_dir == tmp_path / "wal"
     assert problems({"cluster.storage.wal_segment_size": 100_001})[0].endswith("must be a multiple of 4096; write 98304")
     assert "every record is fsynced" in load({"cluster.storage.wal_sync_mode": "periodic"}, {}, None).warnings[0]

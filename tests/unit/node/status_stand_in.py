@@ -24,7 +24,9 @@ from raft.api import ReplicaStatus
 from raft.core.core import Role
 from raft.core.membership import Membership
 from wal.entry import META_GROUP, group_id
+from wal.logs.disks import Disks
 from wal.metrics import Histogram
+from wal.settings import WalSettings
 from wal.troubles import Trouble
 
 ORDERS = bytes(15) + b"\x07"
@@ -57,7 +59,9 @@ def node(tmp_path):
     stats.troubles.report(Trouble("passing", "wait", after_ms=1), "one failure")
     sampler = Sampler()
     sampler.histograms["Produce", "fsync"].observe(700)
+    files = SimpleNamespace(free_bytes=lambda path: node.free_bytes, is_apart=lambda path: False)
     store = SimpleNamespace(
+        disks=Disks(files, str(tmp_path), WalSettings()),
         quarantined={},
         groups={},
         disk_full=False,
@@ -74,7 +78,7 @@ def node(tmp_path):
         leaders=Leaders(),
         links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}, saved_bytes=lambda: 4096),
         directory=str(tmp_path),
-        files=SimpleNamespace(free_bytes=lambda path: node.free_bytes),
+        files=files,
         tasks=SimpleNamespace(spawn=None),
         slowest_flush=SimpleNamespace(get=lambda: node.flush),
         wall_time_ms=lambda: 1_800_000_000_000,

@@ -7,13 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from broker.config import MIB, single_node
+from broker.config import MIB
 from broker.settings.broker import BROKER_SETTINGS, REPLACE_AFTER
 from broker.settings.definition import parse
 from chronik._kafka.errors import KafkaError
 from cli.config import ConfigError, load, node_config
-from cli.exits import StartError
-from cli.start import prepare_directory
 from tests.path_costs.many_partitions import Nodes
 
 KEYS = {
@@ -61,9 +59,3 @@ def test_a_node_is_not_replaced_while_it_restarts() -> None:
     assert [parse(definition, text) for text in ("-1", "60000")] == [-1, 60_000]
     with pytest.raises(KafkaError, match="at least 60000, or -1"):
         parse(definition, "3600")
-
-
-def test_segments_on_another_file_system_are_refused_at_the_start(tmp_path: Path) -> None:
-    (tmp_path / "wal").symlink_to("/dev")
-    with pytest.raises(StartError, match="another file system"):
-        prepare_directory(single_node(tmp_path))

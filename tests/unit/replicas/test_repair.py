@@ -76,7 +76,7 @@ class FakeNode:
 
 def repair_of(node: FakeNode) -> Repair:
     parts: Any = (node.replicas, node.controller, lambda: node.image, node.links, node.background)
-    return Repair(*parts, DamagedFiles(node.directory, node.disk))  # type: ignore[arg-type]
+    return Repair(*parts, DamagedFiles(node.directory, f"{node.directory}/quarantine", node.disk))  # type: ignore[arg-type]
 
 
 async def test_a_damaged_replica_is_rebuilt_under_a_new_id_and_its_files_are_kept(tmp_path: Path) -> None:
