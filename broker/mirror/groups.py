@@ -15,6 +15,7 @@ import msgspec
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import COPIED_EPOCH, CommitRequest
 from broker.coordinator.groups.records import StoredOffset
+from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import TopicImage
 from broker.mirror.connection import SourceError, check_code
@@ -138,11 +139,12 @@ def replaces(copied: StoredOffset, known: StoredOffset | None, renewed_until_ms:
     return known.commit_timestamp_ms <= renewed_until_ms or (copied.offset, copied.metadata) != (known.offset, known.metadata)
 
 
-def follows_share(copied: int, known: int | None, settled: int | None) -> bool:
+def follows_share(copied: int, known: int | None, settled: int | None, was_reset: bool = False) -> bool:
+    """`was_reset`: an administrator of this cluster has set the position last."""
     if known is None:
         return True
     if settled is None:
-        return copied > known
+        return copied > known and not was_reset
     return copied not in (settled, known)
 
 
@@ -169,10 +171,11 @@ async def _store(
 
 
 async def _store_shares(context: MirrorContext, group: str, offsets: Mapping[Place, StoredOffset], settled: Mapping[Place, int]) -> bool:
-    """Like `_store`, but the positions of a share group do not show who has set them. A node's first round moves them forward to the source's."""
+    """Like `_store`, but positions do not show whether members have moved them. So a node's first round moves them only forward."""
     image = context.image()
     known = await share_offsets(context, group, [image.topics[name] for name in sorted({name for name, _ in offsets})])
-    changed = {place: one.offset for place, one in offsets.items() if follows_share(one.offset, known.get(place), settled.get(place))}
+    reset = _reset_here(context, group, offsets)
+    changed = {place: one.offset for place, one in offsets.items() if follows_share(one.offset, known.get(place), settled.get(place), place in reset)}
     if not changed:
         return True
     topics = {name: image.topics[name] for name, _ in changed}
@@ -184,3 +187,10 @@ async def _store_shares(context: MirrorContext, group: str, offsets: Mapping[Pla
             raise
         return all(known.get(place, -1) > offset for place, offset in changed.items())
     return True
+
+
+def _reset_here(context: MirrorContext, group: str, offsets: Mapping[Place, StoredOffset]) -> set[Place]:
+    """Raises KafkaError if this node no longer coordinates the group."""
+    found = context.coordination.groups.machine(group).managed.groups.get(group)
+    reset = found.reset_here if isinstance(found, ShareGroup) else {}
+    return {place for place, one in offsets.items() if place[1] in reset.get(one.topic_id, ())}

@@ -5,7 +5,7 @@ The coordinator stores a topic before its partitions get state, and forgets it a
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
@@ -49,9 +49,16 @@ class ShareAdministration:
         finally:
             group.reserved = False
 
-    async def set_offsets(self, group_id: str, topics: Iterable[TopicImage], offsets: Mapping[GroupId, int]) -> dict[GroupId, Position]:
+    async def set_offsets(
+        self, group_id: str, topics: Collection[TopicImage], offsets: Mapping[GroupId, int], by_mirror: bool = False
+    ) -> dict[GroupId, Position]:
+        def prepare(group: ShareGroup) -> None:
+            group.add_topics(topics)
+            for topic in topics:
+                group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in offsets], by_mirror)
+
         async with self._reserved(group_id, create=True):
-            await self._run(group_id, lambda group: group.add_topics(topics))
+            await self._run(group_id, prepare)
             return await self._positions.set(group_id, offsets)
 
     async def delete_offsets(self, group_id: str, topic_ids: Iterable[bytes]) -> set[bytes]:

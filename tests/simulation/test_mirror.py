@@ -2,9 +2,13 @@
 
 import pytest
 
+from broker.coordinator.groups.records import StoredOffset
 from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
+from broker.mirror.groups import _store_shares
+from broker.mirror.positions import share_offsets
 from broker.shares.acknowledgements import Verdict
+from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import walk_header
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
@@ -252,6 +256,41 @@ def test_a_share_group_reads_a_copy_with_gaps(begin):
     assert not member.acknowledge(*((offset, offset, Verdict.ACCEPT) for offset in offsets[:2]))
     bench.restart()
     assert list(move.wait(Member(bench, "a").fetch)) == offsets[2:]
+
+
+def test_a_share_group_that_is_reset_here_stays_reset_under_the_next_coordinator(begin):
+    move, bench = begin(), Bench()
+    move.run_for(0.1)
+    move.cluster.nodes[1].crash()  # the node of the bench takes its place
+    move.cluster, move.scheduler, move.source.scheduler = bench.cluster, bench.cluster.scheduler, bench.cluster.scheduler
+    bench.cluster.servers["source"] = move.source.accept
+    for _ in range(9):
+        move.write(move.source.logs[0])
+    move.create()
+    move.wait_for_copy()
+    topic, place = bench.process.image.topics[TOPIC], (TOPIC, 0)
+
+    def position_after_round(source_offset, settled):
+        found = []
+
+        async def copy():
+            context = bench.process.member.mirrors.context
+            await _store_shares(context, "g", {place: StoredOffset(source_offset, -2, "", -1, -1, topic.topic_id)}, settled)
+            found.append(await share_offsets(context, "g", [topic]))
+
+        bench.process.clock.run(lambda: bench.process.node.base.tasks.spawn(copy()))
+        return move.wait(lambda: found)[0][place]
+
+    assert position_after_round(5, {}) == 5
+    reset = alter.AlterShareGroupOffsetsRequestTopic(
+        topic_name=TOPIC, partitions=[alter.AlterShareGroupOffsetsRequestPartition(partition_index=0, start_offset=1)]
+    )
+    assert not bench.call(alter.AlterShareGroupOffsetsRequest(group_id="g", topics=[reset])).error_code
+    bench.restart()
+    assert position_after_round(5, {}) == 1
+    assert position_after_round(6, {place: 5}) == 6
+    bench.restart()
+    assert position_after_round(7, {}) == 7
 
 
 def test_delete(move):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
+from functools import partial
 
 from broker.backup.topic.running import RestoreContext
 from broker.backup.topic.service import RestorePeers, TopicRestores
@@ -236,7 +237,7 @@ class Member:
             alive=lambda: alive_nodes(self.driver),
             has_room=self._has_room,
             read_shares=self.shares.positions.read,
-            set_shares=self.shares.administration.set_offsets,
+            set_shares=partial(self.shares.administration.set_offsets, by_mirror=True),
             new_id=base.random_id,
         )
 

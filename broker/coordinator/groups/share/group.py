@@ -24,6 +24,8 @@ JOIN, LEAVE = 0, -1
 ASSIGNOR = "simple"
 _SUBSCRIPTION, _EPOCH, _ASSIGNMENT, _TOPICS = 10, 11, 14, 15
 """Kafka's record types."""
+_RESET_TAG = 10_000
+"""Our field of a topic in `_TOPICS`, far from those that Kafka may add."""
 
 
 class Heartbeat(NamedTuple):
@@ -53,7 +55,7 @@ def share_of(rank: int, members: int, partitions: int) -> tuple[int, ...]:
 class ShareGroup(ManagedGroup):
     """`topics`: by id, all that may have state of the group: (name, number of partitions when the group first used it).
 
-    `reserved`: its offsets are being changed.
+    `reserved`: its offsets are being changed. `reset_here`: by topic id, the partitions of a mirror's copies that an administrator has set last.
     """
 
     group_type = "share"
@@ -65,6 +67,7 @@ class ShareGroup(ManagedGroup):
         self.epoch = 0
         self.members: dict[str, ShareMember] = {}
         self.topics: dict[bytes, tuple[str, int]] = {}
+        self.reset_here: dict[bytes, frozenset[int]] = {}
         self.reserved = False
         self._memory_bytes = 0
         self._subscribers: dict[str, list[str]] = {}  # sorted member ids by topic
@@ -213,10 +216,19 @@ class ShareGroup(ManagedGroup):
             self.topics.update(wanted)
             self.remove_topics([one for one in self.topics if one not in image.topics_by_id and one not in image.trash])
 
+    def note_resets(self, topic: TopicImage, partitions: Collection[int], by_mirror: bool) -> None:
+        """Record who sets these offsets, so that the next coordinator's mirror does not take a reset for a copy that is behind."""
+        before = self.reset_here.get(topic.topic_id, frozenset())
+        after = before.difference(partitions) if by_mirror or topic.origin is None else before.union(partitions)
+        if after != before:
+            self.reset_here[topic.topic_id] = after
+            self.remove_topics(())
+
     def remove_topics(self, topic_ids: Collection[bytes]) -> None:
         """Writes ShareGroupStatePartitionMetadataValue, whose lists of initializing and deleting topics stay empty."""
         for topic_id in topic_ids:
             self.topics.pop(topic_id, None)
+            self.reset_here.pop(topic_id, None)
         value = Writer()
         value.count(0)
         value.count(len(self.topics))
@@ -224,7 +236,9 @@ class ShareGroup(ManagedGroup):
             value.uuid(topic_id)
             value.text(name)
             value.int32s(range(partitions))
-            value.tags()
+            reset = Writer()
+            reset.int32s(sorted(self.reset_here.get(topic_id, ())))
+            value.tags({_RESET_TAG: reset} if self.reset_here.get(topic_id) else None)
         value.count(0)
         value.tags()
         self.write(_TOPICS, None, value)
@@ -234,4 +248,6 @@ class ShareGroup(ManagedGroup):
         for _ in range(value.count()):
             topic_id = value.uuid()
             self.topics[topic_id] = value.text(), len(value.int32s())
-            value.tags()
+            reset = value.tags().get(_RESET_TAG)
+            if reset is not None:
+                self.reset_here[topic_id] = frozenset(Reader(reset, flexible=True).int32s())
