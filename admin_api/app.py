@@ -9,7 +9,7 @@ import difflib
 import html
 from typing import Annotated, Any
 
-from fastapi import FastAPI, Query, Request, Response
+from fastapi import Depends, FastAPI, Query, Request, Response
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import RedirectResponse
 from starlette.exceptions import HTTPException
@@ -28,6 +28,7 @@ from admin_api.local_token import LocalToken
 from admin_api.logins import login_routes
 from admin_api.metrics import CONTENT_TYPE, MetricsText
 from admin_api.mirrors import mirror_routes
+from admin_api.queries import check_query
 from admin_api.remote import remote_routes
 from admin_api.rules import OPEN, PROBE, READ, needs
 from admin_api.tasks import task_routes
@@ -55,7 +56,7 @@ def create_app(
     gateway: Gateway | None = None,
 ) -> FastAPI:
     """Create the application of one node. `gateway`: it serves the console."""
-    app = FastAPI(title="Chronik admin", version=VERSION, docs_url=None, redoc_url=None, redirect_slashes=False)
+    app = FastAPI(title="Chronik admin", version=VERSION, docs_url=None, redoc_url=None, redirect_slashes=False, dependencies=[Depends(check_query)])
     _add_health(app, view)
     _add_cluster(app, view)
     app.include_router(state_routes(operations))
@@ -101,7 +102,7 @@ def _add_health(app: FastAPI, view: ClusterView) -> None:
     @needs(PROBE)
     async def ready(exclude: Annotated[list[str] | None, Query(description="Codes of problems that do not count.")] = None) -> Response:
         """Readiness: the node serves clients."""
-        status_code, body = view.ready(",".join(exclude or ()).split(","))
+        status_code, body = view.ready(",".join(exclude or ()).lower().replace(",", " ").split())
         return answer(body, status_code)
 
     @app.get("/health/startup", tags=["health"], responses=unavailable)

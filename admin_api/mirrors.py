@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Response
-from pydantic import Field
+from pydantic import AfterValidator, Field
 
 from admin_api.answers import answer, lines
 from admin_api.changes import ERRORS
@@ -16,9 +16,14 @@ from broker.metadata.mirrors import Mirror, SourceAccess
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.promotion import PromotionRequest
 from broker.mirror.reverting import RevertRequest
+from broker.mirror.topic_patterns import as_meant
 
 Servers = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], Field(min_length=1, max_length=100, description="Brokers, as host:port.")]
-Pattern = Annotated[str, Field(max_length=10_000, description="A regular expression for whole names; empty: all topics.")]
+Pattern = Annotated[
+    str,
+    Field(max_length=10_000, description="Regular expressions for whole names, separated by commas; empty: all topics."),
+    AfterValidator(as_meant),
+]
 Rate = Annotated[int, Field(ge=0, le=2**63 - 1, description="What each broker may fetch; 0: no limit.")]
 Pem = Annotated[str, Field(max_length=500_000)]
 Word = Annotated[str, Field(max_length=10_000)]

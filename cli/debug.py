@@ -99,6 +99,8 @@ def _span(options: DumpOptions) -> tuple[int, int, bool]:
     numbers = [text.removeprefix("offset:") for text in (options.first or "0", options.last or str(2**63 - 1))]
     if not all(number.isdecimal() for number in numbers) or len(set(by_offset)) > 1:
         raise StartError(Exit.USAGE, "--from and --to are two indexes, as in --from 100 --to 200, or two offsets, as in --from offset:100")
+    if int(numbers[0]) > int(numbers[1]):
+        raise StartError(Exit.USAGE, "--from is above --to, so nothing lies between them; swap them")
     return int(numbers[0]), int(numbers[1]), any(by_offset)
 
 

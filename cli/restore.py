@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime
@@ -15,7 +16,7 @@ from broker.config import NodeConfig
 from broker.io import allocator
 from broker.metadata.joining.bootstrap import ClusterInfo
 from chronik._base.errors import DataDirectoryError
-from chronik._kafka.client.values.moment import read_moment_ms
+from chronik._kafka.client.values.moment import future_warning, read_moment_ms
 from cli import file_modes
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError
@@ -44,6 +45,8 @@ def read_request(url: str, at: str | None, takes_over: bool = False, allows_part
         at_ms = None if at is None else read_moment_ms(at, datetime.now())
     except ValueError as error:
         raise StartError(Exit.USAGE, f"--restore-at {error}") from None
+    if at is not None and at_ms is not None and (warning := future_warning(at, at_ms, datetime.now())):
+        print(f"warning: --restore-at {warning}", file=sys.stderr)
     return Request(Wanted(url.rstrip("/"), " ".join((at or "").split())), at_ms, takes_over, allows_partial)
 
 

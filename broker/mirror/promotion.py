@@ -23,6 +23,7 @@ from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Leader, Place, Source, leaders_of
 from broker.mirror.status import PartitionStatus, State, by_topic, partitions_of, texts_of
+from broker.mirror.topic_patterns import notes_on
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 GLANCE_MS = 1_000
@@ -85,6 +86,7 @@ class Promotion:
         outcome.topics = sorted({*outcome.earlier, *coming, *(topic.name for topic in copies)})
         if not outcome.topics:
             raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"mirror {self._mirror.name} has no such topic")
+        outcome.warnings += notes_on(request.topics, outcome.topics)
         partitions = await self._partitions(copies)
         outcome.warnings += texts_of((one, one.warning) for one in partitions)
         if request.force and copies:

@@ -25,6 +25,7 @@ from broker.mirror.promotion import refuse_if
 from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
+from broker.mirror.topic_patterns import notes_on
 from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -82,6 +83,7 @@ class Revert:
         """Raises KafkaError if waiting does not help, and SourceError."""
         request, outcome = self._request, self._outcome
         self._check_topics()
+        outcome.warnings += notes_on(request.topics, self._topics)
         self._cursors = {(name, number): self._mirror.handovers[name].cursor(number) for name, number in self._partitions}
         if not request.cancel:
             await self._revert()

@@ -59,6 +59,13 @@ def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[st
         yield f"{text} (docs/reference/kraft-ctl.md)"
 
 
+def super_user_warnings(text: str) -> Iterator[str]:
+    """For each entry of `super.users` that is nobody. A comma separates nothing, because the names in certificates have them."""
+    for entry in filter(None, map(str.strip, text.split(";"))):
+        if not entry.startswith("User:") or re.search(r"[,\s]User:|^User:(\s|\*$)", entry):
+            yield f"{entry!r} in super.users matches no user; write each as User:NAME, with semicolons between them"
+
+
 def protection_warnings(given: Mapping[str, str], tls: bool, client_certificates: bool, logins: bool) -> Iterator[str]:
     """For each protection that `given` would ask of Kafka, and that this node is not configured for."""
 

@@ -14,12 +14,13 @@ from typing import Any
 from broker.config import (
     Kind,
 )
+from broker.io.log_levels import parse_levels, why_without_effect
 from chronik._kafka.client.values.address import read_address
 from chronik._kafka.client.values.path import read_path
 from chronik._kafka.client.values.secret import read_token
 from chronik._kafka.client.values.text import bare
 from cli.config.checks import check_relations
-from cli.config.kafka_settings import protection_warnings, setting_warnings
+from cli.config.kafka_settings import protection_warnings, setting_warnings, super_user_warnings
 from cli.config.kafka_setup import derive_keys
 from cli.config.kafka_variables import kafka_variables, take_kafka_settings
 from cli.config.keys import KEYS
@@ -73,6 +74,7 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
         raise ConfigError(settings.problems)
     _keep_within_limits(settings)
     _warn_of_kafka_settings(settings, env)
+    _warn_of_log_targets(settings)
     return settings
 
 
@@ -138,9 +140,16 @@ def _keep_within_limits(settings: Settings) -> None:
         settings.replace("cluster.storage.wal_sync_mode", "always", why)
 
 
+def _warn_of_log_targets(settings: Settings) -> None:
+    why = why_without_effect(parse_levels(settings.text("log")))
+    if why and "RUST_LOG" not in settings.origins["log"]:  # that may name the targets of other programs
+        settings.warnings.append(f"log: {why} ({settings.origins['log']})")
+
+
 def _warn_of_kafka_settings(settings: Settings, env: Mapping[str, str]) -> None:
     given = {name: text for name, text in (settings.kafka | settings.only_in_kafka).items() if not acts(settings, name)}
     settings.warnings += setting_warnings(given, settings.values["kafka_setup"] is True)
+    settings.warnings += super_user_warnings(settings.kafka.get("super.users", ""))
     if settings.listeners:
         return  # each has the protection that its protocol names
     settings.warnings += protection_warnings(

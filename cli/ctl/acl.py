@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.exits import warn
 from cli.ctl.output import table
 
 if TYPE_CHECKING:
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
 app = typer.Typer(help="Manage ACLs: who may do what.", rich_markup_mode=None, no_args_is_help=True)
 
 COLUMNS = {"principal": "PRINCIPAL", "permission": "PERMISSION", "operation": "OPERATION", "resource": "RESOURCE", "shown": "NAME", "host": "HOST"}
+_NAMES_ARE_LITERAL = "repeat the flag for several names, add --prefix for all that begin with one, or write '*' alone for all"
 
 Principal = Annotated[str, typer.Argument(help="Name of the user; '*': everybody.", show_default=False)]
 Names = list[str] | None
@@ -44,6 +47,8 @@ def list_acls(
 
     if topic is not None and group is not None:
         raise usage("give --topic or --group, not both")
+    if topic is not None and (why := _why_no_topic(topic, False)):
+        warn(why)
     resource = Resource.TOPIC if topic is not None else Resource.GROUP if group is not None else Resource.ANY
     name = topic if topic is not None else group
     wanted = AclFilter(resource, name, Pattern.MATCH, principal and _principal(principal), None, Operation.ANY, Permission.ANY)
@@ -76,6 +81,7 @@ def add(
 
     names = _names(topic, group, transactional_id, cluster, tokens_of)
     wanted = _acls(principal, names, prefix, operation, {"producer": producer, "consumer": consumer}, deny, host)
+    _check_can_match(principal, names, prefix)
     with session.kafka() as client:
         rows = acls.add(client, wanted)
     return Answer(rows, _table(rows))
@@ -125,7 +131,28 @@ def _names(topics: Names, groups: Names, ids: Names, cluster: bool, owners: Name
 
 
 def _principal(name: str) -> str:
-    return name if name.startswith("User:") else f"User:{name}"
+    return f"User:{name[5:] if name.lower().startswith('user:') else name}"
+
+
+def _why_no_topic(name: str, prefix: bool) -> str:
+    """ "" if a topic can have this name."""
+    if re.fullmatch(r"[A-Za-z0-9._-]+", name) or (name == "*" and not prefix):
+        return ""
+    return f"no topic can have the name {name!r}; {_NAMES_ARE_LITERAL}"
+
+
+def _check_can_match(principal: str, names: dict[str, Names], prefix: bool) -> None:
+    """An ACL that matches nothing would seem to protect. Other names than those of topics may be any text. Raises CommandError."""
+    for topic in names["topic"] or ():
+        if why := _why_no_topic(topic, prefix):
+            raise usage(why)
+    for name in (*(names["group"] or ()), *(names["transactional-id"] or ())):
+        if re.search(r"[*,]|^\s|\s$", name) and (prefix or name != "*"):
+            warn(f"{name!r} matches only itself; {_NAMES_ARE_LITERAL}")
+    user = _principal(principal).removeprefix("User:")
+    is_list = "," in user and "=" not in user  # the name in a certificate has both
+    if user != "*" and (is_list or re.search(r"\*|^\s|\s$|^(?i:group):", user)):
+        warn(f"{user!r} matches only the user of exactly this name; there are no groups, lists or patterns of users, and '*' alone is everybody")
 
 
 def _table(rows: list[dict[str, Any]]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum
@@ -31,6 +32,11 @@ def usage(text: str) -> CommandError:
     return CommandError(Exit.USAGE, text)
 
 
+def warn(text: str) -> None:
+    """For input that is valid, but probably not what was meant."""
+    print(f"warning: {text}", file=sys.stderr)
+
+
 @contextmanager
 def reading(source: str) -> Iterator[None]:
     """Report the ValueError of a reader of `chronik._kafka.client.values` as a mistake in `source`: a flag, variable or file."""
@@ -42,8 +48,6 @@ def reading(source: str) -> Iterator[None]:
 
 def explain(error: Exception) -> CommandError | None:
     """Convert an error of the Kafka client, or of a file, to a CommandError; None for errors of this program."""
-    import sys
-
     if isinstance(error, CommandError):
         return error
     if isinstance(error, OSError) and error.filename is not None:

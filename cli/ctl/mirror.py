@@ -12,7 +12,9 @@ app = typer.Typer(help="Copy another cluster, with every offset kept.", rich_mar
 
 FROM_HELP = "Brokers of the source, as host:port,host:port. The nodes connect to them."
 Name = Annotated[str, typer.Argument(help="Name of the mirror.", show_default=False)]
-TopicsFlag = Annotated[str | None, typer.Option("--topics", metavar="PATTERN", help="A regular expression for whole names.", show_default="all")]
+TopicsFlag = Annotated[
+    str | None, typer.Option("--topics", metavar="PATTERN", help="Regular expressions for whole names, with commas.", show_default="all")
+]
 ConfigFlag = Annotated[str | None, typer.Option("--command-config", metavar="FILE", help="A client's properties: TLS and login for the source.")]
 ThrottleFlag = Annotated[str | None, typer.Option("--throttle", metavar="SIZE", help="What each broker may fetch per second, as in 50MB; 0: any.")]
 YesFlag = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
@@ -131,7 +133,8 @@ def alter(
         fields["quotas"] = quotas
     if not fields:
         raise usage("nothing to change; add --throttle, --topics, --acls, --no-acls, --quotas, --from or --command-config")
-    return Answer(session.admin().post("/admin/mirrors/change", {"name": name, **fields}), [f"changed mirror {name}"])
+    found = session.admin().post("/admin/mirrors/change", {"name": name, **fields})
+    return Answer(found, [*(f"note: {text}" for text in found.get("notes", ())), f"changed mirror {name}"])
 
 
 @command(app, "delete", ADMIN_CHANGE)

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from broker.metadata.mirrors import NOTHING_SELECTED, SourceAccess, selects
+from broker.mirror.topic_patterns import as_meant, notes_on
 from chronik._base.address import join_address
 from chronik._kafka.client.values.address import read_addresses
 from chronik._kafka.client.values.duration import read_duration_ms
@@ -167,7 +168,8 @@ def _until(done: str, attempt: Callable[[], Json], patience_s: float) -> Json:
             show(total - lag, total)
 
 
-def verify(admin: Admin, name: str, pattern: str) -> Answer:
+def verify(admin: Admin, name: str, typed: str) -> Answer:
+    pattern = as_meant(typed)
     found = admin.post("/admin/mirrors/check", {"name": name, "topics": pattern}) if pattern else _status(admin, name)
     promoted, absent = set(found["promoted_topics"]), found.get("missing", [])
     names = {topic for topic in (*promoted, *(one["topic"] for one in found["topics"])) if selects(pattern, topic)}
@@ -187,7 +189,7 @@ def verify(admin: Admin, name: str, pattern: str) -> Answer:
     lines = [f"equal: {counted(records, 'record')} in {counted(len(rows), 'partition')}"]
     lines += [f"on one side only, in compacted topics: {counted(compacted, 'record')}"] if compacted else []
     lines += [f"not copied: {counted(missing, 'offset')}"] if missing else []
-    lines += _marked("problem", problems) + _marked("not complete", absent)
+    lines += _marked("warning", notes_on(pattern, names)) + _marked("problem", problems) + _marked("not complete", absent)
     equal = not (problems or absent)
     return Answer({"equal": equal, "missing": absent, "partitions": rows}, lines, Exit.OK if equal else Exit.FAILED)
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from cli.ctl.command import Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.exits import warn
 from cli.ctl.output import table
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ def list_quotas(session: Session, for_user: UserFlag = None, for_client: ClientF
     """List quotas: all, or those that are set for the given names."""
     from chronik._kafka.client import quotas
 
+    _warn_of_names(for_user, for_client)
     wanted = set(_entity(for_user, for_client, for_ip, required=False))
     with session.kafka() as client:
         return _answer({entity: values for entity, values in quotas.find(client).items() if wanted.issubset(entity)})
@@ -48,6 +50,7 @@ def set_quotas(
     """
     from chronik._kafka.client import quotas
 
+    _warn_of_names(for_user, for_client)
     entity, wanted = _entity(for_user, for_client, for_ip), dict(map(_value, values))
     with session.kafka() as client:
         quotas.change(client, entity, wanted)
@@ -82,6 +85,15 @@ def _entity(user: str | None, client_id: str | None, ip: str | None, required: b
     if (required and not entity) or (ip is not None and len(entity) > 1):
         raise usage("say whose quota it is: give --for-user, --for-client or both, or --for-ip alone")
     return entity
+
+
+def _warn_of_names(user: str | None, client_id: str | None) -> None:
+    """Any text is a name, so these forms are not refused."""
+    if user is not None and user.lower().startswith("user:"):
+        warn(f"quotas name a user without User:, so this is not the user {user[5:]!r}")
+    for name in filter(None, (user, client_id)):
+        if name != DEFAULT and ("*" in name or name == "<default>" or name != name.strip()):
+            warn(f"{name!r} matches only exactly this name; '*' alone is the default for all")
 
 
 def _name(name: str) -> str:

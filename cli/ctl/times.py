@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from cli.ctl.exits import usage
+from cli.ctl.exits import usage, warn
 
 
 def parse_time(text: str, now: datetime) -> int:
-    """`read_moment_ms` for a command. Raises CommandError."""
-    from chronik._kafka.client.values.moment import read_moment_ms
+    """`read_moment_ms` for a command, with a warning for the future. Raises CommandError."""
+    from chronik._kafka.client.values.moment import future_warning, read_moment_ms
 
     try:
-        return read_moment_ms(text, now)
+        time_ms = read_moment_ms(text, now)
     except ValueError as error:
         raise usage(str(error)) from None
+    if warning := future_warning(text, time_ms, now):
+        warn(warning)
+    return time_ms
 
 
 def local_now() -> datetime:

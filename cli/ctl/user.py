@@ -5,17 +5,18 @@ Uses the admin API, so the first user can be made, and a lost password replaced,
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from cli.ctl.command import ADMIN_CHANGE, Answer, Session, command, usage
+from cli.ctl.exits import reading, warn
 from cli.ctl.output import table
 
 app = typer.Typer(help="Manage the users that can log in.", rich_markup_mode=None, no_args_is_help=True)
 
 Name = Annotated[str, typer.Argument(help="Name of the user.", show_default=False)]
+FILE_BYTES_MAX = 64 << 20
 USERS = {"name": "NAME", "mechanisms": "CAN LOG IN WITH"}
 
 
@@ -50,16 +51,21 @@ def import_users(session: Session, file: Annotated[str, typer.Argument(help="Has
 
 def _read_passwords(file: str) -> dict[str, str]:
     """All that follows the first "=" is the password, including spaces."""
-    try:
-        lines = Path(file).expanduser().read_text(encoding="utf-8-sig").split("\n")
-    except (OSError, UnicodeError) as error:
-        raise usage(f"{file} cannot be read: {error.strerror if isinstance(error, OSError) else 'it is not UTF-8'}") from None
+    from chronik._kafka.client.values.path import read_path
+    from chronik._kafka.client.values.text import bare, read_text_file
+
+    with reading("the file of users"):
+        lines = read_text_file(read_path(file), FILE_BYTES_MAX).split("\n")
     passwords: dict[str, str] = {}
     for number, line in enumerate(lines, 1):
-        if line.strip() and not line.startswith("#"):
+        if bare(line) and not line.lstrip().startswith("#"):
             name, _, password = line.partition("=")
             if not (name and password) or name != name.strip() or name in passwords:
                 raise usage(f"line {number} of {file} must be NAME=PASSWORD, with a new name and no spaces around it")
+            if name != bare(name) or name.startswith(("export ", '"')):
+                warn(f"line {number} of {file}: the name of this user is {name!r}, with all that is before the =")
+            if password != bare(password):
+                warn(f"line {number} of {file}: the quotes or blanks around the password are part of it")
             passwords[name] = password
     if not passwords:
         raise usage(f"{file} has no users; write one NAME=PASSWORD on each line")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -36,6 +37,7 @@ from broker.mirror.reverting import Revert, RevertRequest
 from broker.mirror.service import Mirrors
 from broker.mirror.source import Source
 from broker.mirror.status import partitions_of, summary
+from broker.mirror.topic_patterns import WILDCARD_HINT, notes_on
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
@@ -45,6 +47,7 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 Json = Mapping[str, Any]
 
 CHANGE_TIMEOUT_MS = 30_000
+PATTERN_CHECK_S = 3
 _SEE_PAGE = "see docs/guides/mirrors.md"
 _CODES = {
     ErrorCode.UNSUPPORTED_VERSION: ("older_version", "see docs/operations/upgrade.md"),
@@ -71,7 +74,18 @@ def _check_pattern(pattern: str) -> None:
     try:
         re.compile(pattern)
     except (re.error, OverflowError, RecursionError) as error:
-        raise Refused("invalid_request", f"the pattern for topics is no regular expression: {error}", "write for example 'orders.*|users'") from error
+        raise Refused(
+            "invalid_request", f"the pattern for topics is no regular expression: {error}", f"{WILDCARD_HINT}, as in 'orders.*,users'"
+        ) from error
+
+
+async def _notes_on_pattern(mirror: Mirror) -> list[str]:
+    """A source that is away does not hold up the change."""
+    try:
+        with Source(mirror) as source:
+            return list(notes_on(mirror.topics, await asyncio.wait_for(source.topics(), PATTERN_CHECK_S)))
+    except (SourceError, TimeoutError):
+        return ["the source has not answered, so it is not known whether --topics selects any of its topics"]
 
 
 def _check_values(mirror: Mirror) -> None:
@@ -127,6 +141,7 @@ class MirrorRequests:
             found = await preview(mirror, source, topics, plan, self._free_bytes())
             if not plan.topics and not plan.refused:
                 found["notes"].append("no topic of the source matches yet; --topics is a regular expression for the whole name")
+            found["notes"] += notes_on(mirror.topics, topics)
             found["notes"] += self._acl_warnings(mirror) + await Belongings(context, mirror, source, dry_run=True).review()
             try:
                 check_copied_acls(image, await source.acls() if mirror.acls else ())
@@ -161,7 +176,8 @@ class MirrorRequests:
                 with Source(mirror) as source:
                     await source.topics(())
             await self._base.controller.submit(change, CHANGE_TIMEOUT_MS)
-        return await self.status(change.name, with_partitions=False)
+        notes = await _notes_on_pattern(mirror) if change.topics else []
+        return {**await self.status(change.name, with_partitions=False), "notes": notes}
 
     async def delete(self, name: str, delete_topics: bool) -> Json:
         with _explained():

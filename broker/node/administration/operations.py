@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from broker.io.log_levels import current_levels, parse_levels, set_levels
+from broker.io.log_levels import current_levels, parse_levels, set_levels, why_without_effect
 from broker.metadata.operations.controller import sleep
 from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
@@ -259,5 +259,7 @@ class Operations:
             raise Refused("invalid_request", str(error), "write levels as in chronik_raft=debug,chronik_server=info") from error
         if not levels:
             raise Refused("invalid_request", "no level was given", "write levels as in chronik_raft=debug")
+        if why := why_without_effect(levels):
+            raise Refused("invalid_request", why, "write levels as in chronik_raft=debug")
         set_levels(levels)
         return current_levels()

@@ -10,6 +10,7 @@ _OTHERS = {
 """Codes of other brokers that Chronik never returns."""
 _NO_QUORUM = "a majority of its replicas must be running: see `kraft-ctl partitions --problems`"
 _REASONS: dict[int, str] = {
+    ErrorCode.INVALID_TOPIC_EXCEPTION: "a topic's name has 1 to 249 ASCII letters, digits, '.', '_' and '-'; some names are reserved",
     ErrorCode.NOT_ENOUGH_REPLICAS: "fewer replicas are in sync than min.insync.replicas; start the missing nodes",
     ErrorCode.MESSAGE_TOO_LARGE: "a record is larger than max.message.bytes of the topic; raise that, or use --compression",
     ErrorCode.LEADER_NOT_AVAILABLE: f"the partition has no leader; {_NO_QUORUM}",

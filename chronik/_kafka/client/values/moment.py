@@ -11,6 +11,7 @@ from chronik._kafka.client.values.text import bare, quoted
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _AGO_MS_MAX = 3000 * 365 * 86_400_000
+_AHEAD_MS_MAX = 60_000
 _DATE_DIGITS = re.compile(r"20\d\d(0[1-9]|1[0-2])[0-3]\d[0-2]\d([0-5]\d){0,2}")
 """202612170930, which must not pass for milliseconds."""
 _DATE = re.compile(r"\d{4}(-?\d\d-?\d\d|-?W\d\d-?\d?)([T _].*)?")
@@ -39,6 +40,14 @@ def read_moment_ms(text: str, now: datetime) -> int:
     if clocks_change:
         raise ValueError(f"{quoted(text)} is skipped or repeated when the clocks change; add its offset from UTC, such as +01:00 or Z")
     return max(0, time_ms)
+
+
+def future_warning(text: str, time_ms: int, now: datetime) -> str:
+    """For a time that is meant to select records or backups; "" unless it is still to come. Clocks may differ a little."""
+    if time_ms <= now.timestamp() * 1000 + _AHEAD_MS_MAX:
+        return ""
+    shown = (now if now.tzinfo else now.astimezone()).isoformat(timespec="minutes")
+    return f"{quoted(text)} is in the future, so all that exists is before it; it is now {shown}. Check its date, time zone and unit"
 
 
 def _iso(typed: str) -> datetime:
