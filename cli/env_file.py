@@ -7,6 +7,7 @@ Messages show no value, because it may be a secret.
 from __future__ import annotations
 
 import io
+import os
 import re
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
@@ -59,7 +60,7 @@ def apply(files: Sequence[str], env: MutableMapping[str, str]) -> list[str]:
             if _READ_BEFORE.fullmatch(name):
                 warnings.append(f"{name} in {path} is ignored, because it is read before the file; set it in the environment")
             else:
-                found[name] = text
+                found[name] = os.fsdecode(text.encode(errors="surrogateescape"))  # UTF-8, also under another locale
     for name in inherited:
         env.pop(name, None)
     env.update(found)
