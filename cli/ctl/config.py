@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from cli.ctl.command import Answer, Session, command, pairs, usage
+from cli.ctl.exits import warn
 from cli.ctl.output import table
+
+if TYPE_CHECKING:
+    from chronik._kafka.client.client import Client
 
 app = typer.Typer(help="Manage settings of topics, brokers and groups.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -57,5 +61,19 @@ def unset_config(
     from chronik._kafka.client import topics
 
     with session.kafka() as client:
+        warn_of_unknown(client, kind, name, settings)
         topics.change_settings(client, kind, name, {}, settings)
     return Answer({"kind": kind, "name": name, "unset": settings}, [f"{kind} {name}: {key} has its default" for key in settings])
+
+
+def warn_of_unknown(client: Client, kind: str, name: str, unset: list[str]) -> None:
+    """Brokers accept the removal of any name, so a mistyped one would seem to have worked."""
+    from difflib import get_close_matches
+
+    from chronik._kafka.client import topics
+
+    known = [row["name"] for row in topics.settings(client, kind, name)]
+    for setting in unset:
+        if setting not in known:
+            near = "".join(f"; did you mean {one}?" for one in get_close_matches(setting, known, 1))
+            warn(f"{kind} {name} has no setting {setting!r}, so nothing is removed{near}")

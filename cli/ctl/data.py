@@ -14,7 +14,7 @@ import typer
 
 from cli.ctl import complete
 from cli.ctl.command import RECORDS, Answer, Session, command, pairs, usage
-from cli.ctl.exits import reading
+from cli.ctl.exits import reading, warn
 from cli.ctl.output import counted, yaml_lines
 from cli.terminal import escapes_of
 
@@ -64,14 +64,11 @@ def produce(
     from chronik._kafka.client.producer import Producer
     from cli.ctl.records import LineParser, partition_for
 
-    @cache
-    def warn(text: str) -> None:
-        print(f"warning: {text}", file=sys.stderr)
-
+    warn_once = cache(warn)
     if key_separator is not None and (read_json or key is not None):
-        warn("--key-separator has no effect with --json" if read_json else "--key has no effect with --key-separator")
+        warn_once("--key-separator has no effect with --json" if read_json else "--key has no effect with --key-separator")
     headers = [pair for item in header or () for pair in pairs([item], "--header").items()]  # a name may be repeated
-    parser = LineParser(0, key, headers, key_separator, read_json, warn)
+    parser = LineParser(0, key, headers, key_separator, read_json, warn_once)
     if "" in (key_schema, value_schema) or (key_message and not key_schema) or (value_message and not value_schema):
         raise usage("a schema is missing; give --value-schema or --key-schema as latest, an id, or SUBJECT[:VERSION]")
     if key_schema or value_schema:
@@ -87,8 +84,8 @@ def produce(
         try:
             for lines in _lines(files, parser, whole, raw):
                 if not (total or whole or raw or read_json or value_schema) and lines and b"\r" in (lines[0].record.value or b""):
-                    warn("the first line contains a CR, which is stored; only LF and CRLF end a line")
-                places_kept = [partition_for(line, producer.partitions, warn) for line in lines] if keep else ()
+                    warn_once("the first line contains a CR, which is stored; only LF and CRLF end a line")
+                places_kept = [partition_for(line, producer.partitions, warn_once) for line in lines] if keep else ()
                 for one in producer.write([line.record for line in lines], places_kept):
                     total += one.records
                     row = written.setdefault(one.partition, {"partition": one.partition, "records": 0, "first_offset": one.first_offset})
@@ -157,6 +154,8 @@ def consume(
         numbers = sorted(one.partition_index for one in client.topic(topic).partitions)
         reader = Reader(client, topic, partition or numbers)
         offsets = reader.first if from_offset is None else dict.fromkeys(reader.first, from_offset)
+        if from_offset is not None and from_offset > (end := max(reader.ends.values())):
+            warn(f"--from-offset {from_offset} is beyond the last record; the highest end offset is {end}")
         if from_time is not None:
             from chronik._kafka.client.offsets import offsets_from_time
             from cli.ctl.times import local_now, parse_time

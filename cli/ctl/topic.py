@@ -8,6 +8,7 @@ import typer
 
 from cli.ctl import complete
 from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
+from cli.ctl.config import warn_of_unknown
 from cli.ctl.output import counted, table
 
 app = typer.Typer(help="Manage topics.", rich_markup_mode=None, no_args_is_help=True)
@@ -116,6 +117,8 @@ def alter(
 
     with session.kafka() as client:
         client.topic(name)
+        if unset:
+            warn_of_unknown(client, "topic", name, unset)
         if settings or unset:
             topics.change_settings(client, "topic", name, settings, unset or ())
         if partitions is not None:

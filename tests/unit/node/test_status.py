@@ -10,6 +10,7 @@ from admin_api import models
 from admin_api.app import create_app
 from admin_api.metrics import MetricsText
 from broker.config import AdminConfig
+from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.neighbours import NodeReport, Received
 from broker.node.health.problems import Problem, partition_problems
 from broker.replicas import slow_cpu
@@ -17,6 +18,9 @@ from raft.core.core import Role
 from tests.unit.node import status_stand_in
 from tests.unit.node.status_stand_in import ORDERS, Leaders, make_image, run, view_of
 from wal.entry import META_GROUP, group_id
+from wal.filesystem import RealFileSystem
+from wal.logs.disks import Disks
+from wal.settings import WalSettings
 
 node = status_stand_in.node
 
@@ -257,3 +261,15 @@ def test_node_0_differs_from_no_leader(node, leader, monkeypatch):
     view = run(node)
     monkeypatch.setattr("broker.node.health.health.Health.leader_id", lambda _: leader)
     assert {f"chronik_metadata_leader_id {leader}.0", "kraft_leader_id 0.0"} <= set(MetricsText(view.families).render().decode().splitlines())
+
+
+def test_a_full_disk_without_segments_has_its_own_code(tmp_path, second_disk):
+    """With `disk_full`, the cluster would give up deleted topics to free space there."""
+    (tmp_path / "journal").symlink_to(second_disk)
+    files = RealFileSystem()
+    files.free_bytes = lambda path: 0 if path.endswith("journal") else 1 << 40
+    store = SimpleNamespace(disk_full=True, space_needed_bytes=96 << 20)
+    watch = DiskWatch(Disks(files, str(tmp_path), WalSettings()), store, SimpleNamespace(get=lambda: (0, 0)), None)
+    (problem,) = watch.problems(0, 0)
+    assert (problem.code, watch.free_bytes) == ("other_disk_full", 1 << 40)
+    assert "until 128 MiB are free" in problem.reason and problem.reason.endswith("journal")
