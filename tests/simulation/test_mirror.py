@@ -150,7 +150,8 @@ def test_a_mirror_that_selects_no_topic_is_not_complete(begin):
     move.wait(lambda: not move.cluster.why_not_settled())
     assert move.ask("create", Mirror("old", ("source:9092",), topics="coppied"), False)["created"]
     assert move.ask("checked_status", "old", "")["missing"] == [NOTHING_SELECTED]
-    assert "error" not in move.ask("change", ChangeMirror("old", topics=TOPIC))
+    (note,) = move.ask("change", ChangeMirror("old", topics=f"{TOPIC}|usres"))["notes"]
+    assert note.startswith("'usres' in --topics selects no topic")
     move.wait(lambda: move.ask("checked_status", "old", "")["complete"])
 
 
