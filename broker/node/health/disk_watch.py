@@ -26,7 +26,7 @@ class DiskWatch:
 
     def __init__(self, disks: Disks, store: WalStore, slowest_flush: RecentMaximum, spawn: Spawn) -> None:
         self._disks = disks
-        self._measured: list[tuple[Space, int]] = []  # with the size of each disk
+        self._others: list[tuple[Space, int]] = []  # with the size of each disk
         self._store = store
         self._slowest_flush = slowest_flush
         self._next_ms = 0
@@ -38,12 +38,11 @@ class DiskWatch:
     def measure(self) -> None:
         """Blocks."""
         try:
-            spaces = self._disks.spaces()
-            device = os.stat(spaces[0].path).st_dev
-            others = [space for space in spaces[1:] if os.stat(space.path).st_dev != device]
-            self._measured = [(space, shutil.disk_usage(space.path).total) for space in (spaces[0], *others)]
-            self.free_bytes = spaces[0].free_bytes
-            self.total_bytes = self._measured[0][1]
+            segments, *rest = self._disks.spaces()
+            self.free_bytes = segments.free_bytes
+            self.total_bytes = shutil.disk_usage(segments.path).total
+            others = (space for space in rest if os.stat(space.path).st_dev != os.stat(segments.path).st_dev)
+            self._others = [(space, shutil.disk_usage(space.path).total) for space in others]
         except OSError as error:
             self._error = f"the data directory is not readable: {error}"
         else:
@@ -69,7 +68,7 @@ class DiskWatch:
         return found
 
     def _space_problems(self) -> Iterator[Problem]:
-        measured = self._measured or [(Space(self._disks.segments, 0), 0)]
+        measured = [(Space(self._disks.segments, self.free_bytes), self.total_bytes), *self._others]
         tightest = min((space for space, _ in measured), key=lambda space: space.usable_bytes)
         for space, total_bytes in measured:
             needed_bytes = max(self._store.space_needed_bytes - space.credit_bytes, 0)
