@@ -291,6 +291,18 @@ def test_state_of_the_cluster(cluster: ProcessCluster) -> None:
     assert ask("verify-data", str(cluster.nodes[1].directory / "data"))["ok"]
 
 
+def test_a_setting_or_an_offset_that_does_not_exist_is_named(cluster: ProcessCluster) -> None:
+    text("topic", "create", "typos")
+    wait_known(cluster, "typos")
+    for line, warning in [
+        ("config unset topic typos retention.msx", "did you mean retention.ms?"),
+        ("topic alter typos --unset retention.msx", "did you mean retention.ms?"),
+        ("consume typos --from-offset 5", "the highest end offset is 0"),
+    ]:
+        result = CliRunner().invoke(app, line.split())
+        assert result.exit_code == 0 and warning in result.stderr, result.output
+
+
 def test_lost_nodes(cluster: ProcessCluster) -> None:
     """The last test: nodes 2 and 3 do not come back."""
     assert "running" in text("unregister", "3", "--yes", code=Exit.FAILED)
@@ -302,15 +314,3 @@ def test_lost_nodes(cluster: ProcessCluster) -> None:
     wait_until("the loss of the quorum", lambda: "quorum not reached: got 1/2, need 2" in CliRunner().invoke(app, ["status"]).stdout)
     text("status", code=Exit.FAILED)
     assert "quorum not reached: got 1/2, need 2" in text("term", code=Exit.FAILED)
-
-
-def test_a_setting_or_an_offset_that_does_not_exist_is_named(cluster: ProcessCluster) -> None:
-    text("topic", "create", "typos")
-    wait_known(cluster, "typos")
-    for line, warning in [
-        ("config unset topic typos retention.msx", "did you mean retention.ms?"),
-        ("topic alter typos --unset retention.msx", "did you mean retention.ms?"),
-        ("consume typos --from-offset 5", "the highest end offset is 0"),
-    ]:
-        result = CliRunner().invoke(app, line.split())
-        assert result.exit_code == 0 and warning in result.stderr, result.output
