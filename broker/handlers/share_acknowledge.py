@@ -10,7 +10,6 @@ from broker.serving.api import WHOLE_BYTES, Api, only_code
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
 from broker.serving.shares import ELEMENTS_MAX, SHARE_CONSUMER, ShareRequest, named_partitions, topic_and_index
-from broker.shares.sessions import CLOSE, OPEN
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.share_acknowledge import (
     LeaderIdAndEpoch,
@@ -20,6 +19,7 @@ from chronik._kafka.protocol._generated.share_acknowledge import (
     ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 )
+from chronik._kafka.sharing import CLOSE, OPEN
 
 
 def handle(services: Services, request: Request, body: ShareAcknowledgeRequest, reply: Reply) -> None:
@@ -31,6 +31,7 @@ def handle(services: Services, request: Request, body: ShareAcknowledgeRequest, 
     share.acknowledge(named, body.is_renew_ack, lambda: reply(_response(share)))
     if body.share_session_epoch == CLOSE:
         sessions.end(session)
+    share.maybe_let_pass()
 
 
 def _response(share: ShareRequest) -> ShareAcknowledgeResponse:

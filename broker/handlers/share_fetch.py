@@ -31,7 +31,6 @@ from broker.settings import int_setting
 from broker.shares.delivery import Delivery, Demand
 from broker.shares.loading import READS_MAX
 from broker.shares.queues import PartitionQueues
-from broker.shares.sessions import CLOSE, OPEN
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.share_fetch import (
     AcquiredRecords,
@@ -42,10 +41,9 @@ from chronik._kafka.protocol._generated.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from chronik._kafka.sharing import CLOSE, OPEN, PREFETCH, RECORD_LIMIT
 from wal.entry import GroupId
 
-RECORD_LIMIT = 1
-"""The acquire mode that fills `max_records`. Mode 0 prefers to end with a whole batch. Neither exceeds it."""
 RESPONSE_BYTES_MAX, SHORT_BYTES = 4 << 20, 256 << 10
 """The second limit applies while memory is short."""
 TURN_NS_MAX = 2_000_000
@@ -61,11 +59,13 @@ def handle(services: Services, request: Request, body: ShareFetchRequest, reply:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The request that opens a share session cannot acknowledge records.")
     session = sessions.open(group, member, request.connection) if epoch == OPEN else sessions.resume(group, member, epoch, request.connection)
     sessions.update(session, named, [partition_id_of(topic.topic_id, index) for topic in body.forgotten_topics_data for index in topic.partitions])
+    session.prefetches = body.share_acquire_mode == PREFETCH
     share = ShareRequest(services, request, session)
     fetch = _PendingFetch(share, body, reply)
     share.acknowledge(acknowledged, body.is_renew_ack, fetch.respond if epoch == CLOSE or body.max_records <= 0 else fetch.start)
     if epoch == CLOSE:
         sessions.end(session)
+    share.maybe_let_pass()
 
 
 class _PendingFetch:
@@ -78,9 +78,8 @@ class _PendingFetch:
         self._share = share
         self._body = body
         self._reply = reply
-        self._demand = Demand(
-            share.session.member, min(body.max_records, RESPONSE_RECORDS_MAX), body.max_bytes, body.share_acquire_mode == RECORD_LIMIT
-        )
+        exact = body.share_acquire_mode in (RECORD_LIMIT, PREFETCH)
+        self._demand = Demand(share.session.member, min(body.max_records, RESPONSE_RECORDS_MAX), body.max_bytes, exact, share.session.prefetches)
         self._bytes_min = body.min_bytes if body.min_bytes > 1 and body.max_wait_ms > 0 else 0
         self._offered: dict[GroupId, int] = {}
         self._due: OrderedDict[GroupId, None] = OrderedDict()

@@ -106,9 +106,17 @@ class ShareRequest:
                 elif queue is None:
                     finish(partition_id, ErrorCode.INVALID_RECORD_STATE, "The group holds no records of this partition.")
                 else:
+                    if self.session.prefetches:
+                        self.session.holding[partition_id] = None
+                        queue.reclaim(self.session.member, acknowledgements)
                     queue.acknowledge(self.session.member, acknowledgements, partial(finish, partition_id))
             except KafkaError as error:
                 finish(partition_id, error.code, error.message)
+
+    def maybe_let_pass(self) -> None:
+        """A worker that prefetches acknowledges records while its fetch waits. Other clients' later requests wait, as in Kafka."""
+        if self.session.prefetches and not self.request.done:
+            self.request.connection.resume(self.request)
 
     def soon(self, work: Callable[[], None]) -> None:
         """Go on outside the callback of a partition, unless the client has left."""

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import IntEnum
 from itertools import groupby
 from typing import NamedTuple, Protocol
 
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import Verdict
 
-_EVENTS = ("skipped", "accepted", "released", "rejected", "renewed")
-
-
-class Verdict(IntEnum):
-    """Kafka's acknowledge types. GAP: the client has found no record at the offset."""
-
-    GAP = 0
-    ACCEPT = 1
-    RELEASE = 2
-    REJECT = 3
-    RENEW = 4
-
-    @property
-    def event(self) -> str:
-        """Its label in metrics."""
-        return _EVENTS[self]
+EVENTS = {
+    Verdict.GAP: "skipped",
+    Verdict.ACCEPT: "accepted",
+    Verdict.RELEASE: "released",
+    Verdict.REJECT: "rejected",
+    Verdict.RENEW: "renewed",
+    Verdict.BEGIN: "renewed",
+}
+"""The label of each verdict in metrics."""
 
 
 class Acknowledgement(NamedTuple):
@@ -50,7 +43,7 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
         if len(types) not in (1, batch.last_offset - first + 1):
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A batch needs one acknowledge type, or one for each of its offsets.")
         for kind, same in groupby(types):
-            if not Verdict.GAP <= kind <= (Verdict.RENEW if renewing else Verdict.REJECT):
+            if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
             found.append(Acknowledgement(first, stop, Verdict(kind)))

@@ -9,15 +9,19 @@ from wal.entry import Buffer
 
 
 class Demand:
-    """`records` and `size_bytes` are what is left. `exact`: a batch is divided even if whole ones nearly fill the request (KIP-1206)."""
+    """`records` and `size_bytes` are what is left. `exact`: a batch is divided even if whole ones nearly fill the request (KIP-1206).
 
-    __slots__ = ("asked", "exact", "member", "records", "size_bytes", "taken")
+    `prefetches`: the request has the mode PREFETCH.
+    """
 
-    def __init__(self, member: str, records: int, size_bytes: int, exact: bool) -> None:
+    __slots__ = ("asked", "exact", "member", "prefetches", "records", "size_bytes", "taken")
+
+    def __init__(self, member: str, records: int, size_bytes: int, exact: bool, prefetches: bool) -> None:
         self.member = member
         self.asked = self.records = records
         self.size_bytes = size_bytes
         self.exact = exact
+        self.prefetches = prefetches
         self.taken = 0
 
     def spend(self, size_bytes: int) -> bool:

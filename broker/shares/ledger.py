@@ -17,9 +17,10 @@ from typing import NamedTuple
 
 from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
-from broker.shares.acknowledgements import Acknowledgement, Verdict
+from broker.shares.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
@@ -34,10 +35,11 @@ class Cause(IntEnum):
 
 
 class Lock(NamedTuple):
-    """On the run that begins at `first`."""
+    """On the run that begins at `first`. `counts`: a failure uses up a delivery."""
 
     first: int
     until_ms: int
+    counts: bool
 
 
 class Ledger:
@@ -117,12 +119,32 @@ class Ledger:
         self._finish(self._pop_ready(stop))
         self.moves += 1
 
-    def lock(self, member: str, stop: int, until_ms: int) -> None:
+    def lock(self, member: str, stop: int, until_ms: int, prefetched: bool = False) -> None:
         """Lock the records of `next_ready` below `stop`."""
         first = self._pop_ready(stop)
-        insort(self.locks.setdefault(member, []), Lock(first, until_ms))
-        self.locked_records += stop - first
+        self._lock(member, self.runs[first], until_ms, prefetched)
         self._counts["delivered"] += stop - first
+
+    def _lock(self, member: str, run: Run, until_ms: int, prefetched: bool) -> None:
+        """The first delivery always counts. That shows the next member that it has to announce its attempt."""
+        counts = not prefetched or run.deliveries == 0
+        insort(self.locks.setdefault(member, []), Lock(run.first, until_ms, counts))
+        self.locked_records += run.stop - run.first
+
+    def reclaim(self, member: str, first: int, stop: int, until_ms: int) -> None:
+        """Lock those of these records that are ready, for a member that has them from an earlier delivery."""
+        self._ready.sort()  # it is still a heap
+        span = slice(self._cut_ready(first), self._cut_ready(stop))
+        for offset in self._ready[span]:
+            self._lock(member, self.runs[offset], until_ms, prefetched=True)
+        del self._ready[span]
+
+    def _cut_ready(self, offset: int) -> int:
+        """Divide the ready run around `offset`. Returns the number of ready runs before it. `_ready` must be sorted."""
+        place = bisect_left(self._ready, offset)
+        if place and self._split(self._ready[place - 1], offset):
+            self._ready.insert(place, offset)
+        return place
 
     # The end of a lock
 
@@ -130,40 +152,46 @@ class Ledger:
         """Apply all or none. Raises KafkaError unless `member` holds each record."""
         locks = self.locks.get(member, [])
         for first, stop, verdict in acknowledgements:
-            self._check_held(locks, first, stop)
-            if verdict == Verdict.RENEW and not settings.renewable:
+            missing = self.first_not_held(member, first, stop)
+            if missing is not None:
+                text = f"This member does not hold offset {missing}: the lock has expired, the leader has changed, or it was acknowledged before."
+                raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
+            if verdict.keeps_lock and not settings.renewable:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Locks cannot be renewed: the group has share.renew.acknowledge.enable=false.")
         for first, stop, verdict in acknowledgements:
             span = slice(self._cut(locks, first), self._cut(locks, stop))
-            if verdict == Verdict.RENEW:
-                locks[span] = [Lock(lock.first, now_ms + settings.lock_ms) for lock in locks[span]]
+            if verdict.keeps_lock:
+                begins = verdict == Verdict.BEGIN
+                locks[span] = [Lock(lock.first, now_ms + settings.lock_ms, lock.counts or begins) for lock in locks[span]]
             else:
                 for lock in locks[span]:
-                    self._unlock(self.runs[lock.first], verdict, settings, wall_ms)
+                    self._unlock(lock, verdict, settings, wall_ms)
                 del locks[span]
-            self._counts[verdict.event] += stop - first
+            self._counts[EVENTS[verdict]] += stop - first
             self.moves += verdict != Verdict.RELEASE
         if not locks:
             self.locks.pop(member, None)
 
-    def _check_held(self, locks: list[Lock], first: int, stop: int) -> None:
+    def first_not_held(self, member: str, first: int, stop: int) -> int | None:
+        locks = self.locks.get(member, [])
         place = bisect_right(locks, first, key=_FIRST) - 1
         while first < stop:
             run = self.runs[locks[place].first] if 0 <= place < len(locks) else None
             if run is None or not run.first <= first < run.stop:
-                text = f"This member does not hold offset {first}: the lock has expired, the leader has changed, or it was acknowledged before."
-                raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
+                return first
             first = run.stop
             place += 1
+        return None
 
     def _cut(self, locks: list[Lock], offset: int) -> int:
         """Divide the lock around `offset`. Returns the number of locks before it."""
         place = bisect_left(locks, offset, key=_FIRST)
         if place and self._split(locks[place - 1].first, offset):
-            locks.insert(place, Lock(offset, locks[place - 1].until_ms))
+            locks.insert(place, locks[place - 1]._replace(first=offset))
         return place
 
-    def _unlock(self, run: Run, verdict: Verdict, settings: ShareSettings, wall_ms: int) -> None:
+    def _unlock(self, lock: Lock, verdict: Verdict, settings: ShareSettings, wall_ms: int) -> None:
+        run = self.runs[lock.first]
         self.locked_records -= run.stop - run.first
         deliveries = run.deliveries + 1
         due_ms = cause = 0
@@ -172,6 +200,8 @@ class Ledger:
         elif verdict != Verdict.RELEASE:
             self._finish(run.first)
             return
+        elif not lock.counts:
+            deliveries = run.deliveries
         elif deliveries >= settings.deliveries_max:
             cause = Cause.EXHAUSTED.value
             self._counts["exhausted"] += run.stop - run.first
@@ -201,7 +231,7 @@ class Ledger:
         for lock in locks:
             run = self.runs[lock.first]
             self._counts[event] += run.stop - run.first
-            self._unlock(run, Verdict.RELEASE, settings, wall_ms)
+            self._unlock(lock, Verdict.RELEASE, settings, wall_ms)
 
     # Waiting records
 

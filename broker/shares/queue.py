@@ -10,7 +10,7 @@ from broker.partition.partition import Partition
 from broker.partition.runs import Run
 from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
-from broker.shares.acknowledgements import Acknowledgement, Verdict
+from broker.shares.acknowledgements import Acknowledgement
 from broker.shares.context import BLOCKED, EXPIRED, LOST, UNREADABLE, ShareContext
 from broker.shares.delivery import Acquired, Delivery, Demand
 from broker.shares.holds import HOLD_HEADER
@@ -20,6 +20,7 @@ from broker.shares.loading import Loader
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import RECLAIM_MS
 
 TICK_MS = 250
 IDLE_MS = 2_000
@@ -43,13 +44,18 @@ class Owner(Protocol):
 
 
 class Queue:
-    """`open`: its start offset is committed, and it was neither replaced nor deposed. `_blocked`: a fetch has met a limit."""
+    """`open`: its start offset is committed, and it was neither replaced nor deposed. `_blocked`: a fetch has met a limit.
+
+    `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
+    """
 
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
         self.group = group
         self.partition = owner.partition
         self.ledger = Ledger(stored, owner.context.counts)
         self.open = False
+        self.inherited = False
+        self._reclaim_until_ms = 0
         self._owner = owner
         self._context = owner.context
         self._loader = Loader(owner.partition, owner.context, owner.waiters.wake)
@@ -115,12 +121,12 @@ class Queue:
 
     def take(self, demand: Demand) -> Delivery:
         """Lock records for a member. If there are none, the owner's waiters or the partition's are woken when there may be. Raises KafkaError."""
-        context, ledger, loader = self._context, self.ledger, self._loader
-        if loader.error:
-            error, loader.error = loader.error, ErrorCode.NONE
-            raise KafkaError(error)
+        context, ledger = self._context, self.ledger
+        self._check_last_read()
         if context.node.journal_full():
             return Delivery()  # they could not be acknowledged, and would use up their deliveries
+        if demand.prefetches and self._awaits_holders():
+            return Delivery()
         settings = context.settings(self.group)
         ledger.end_delays(context.wall_time_ms())
         self.trim()
@@ -135,6 +141,12 @@ class Queue:
             self._used_ms = context.clock.now_ms()
         self._arm()
         return delivery
+
+    def _check_last_read(self) -> None:
+        loader = self._loader
+        if loader.error:
+            error, loader.error = loader.error, ErrorCode.NONE
+            raise KafkaError(error)
 
     def _step(self, demand: Demand, delivery: Delivery, settings: ShareSettings) -> int:
         """Returns its cost, 0 if nothing more can be done now."""
@@ -223,11 +235,51 @@ class Queue:
                 return 0
             delivery.add_batches(batches, window.stops[last])
         stop = min(delivery.stop, first + count)
-        ledger.lock(demand.member, stop, self._context.clock.now_ms() + settings.lock_ms)
+        ledger.lock(demand.member, stop, self._context.clock.now_ms() + settings.lock_ms, demand.prefetches)
         delivery.acquired.append(Acquired(first, stop, run.deliveries + 1))
         demand.records = room - (stop - first)
         demand.taken += stop - first
         return 1
+
+    # Locks from an earlier leader or connection
+
+    def _awaits_holders(self) -> bool:
+        """Whether other workers may still come to reclaim their locks. The time runs from the first worker that has found this leader."""
+        context = self._context
+        if self.inherited:
+            self.inherited = False
+            if self.jobs().due:
+                self._reclaim_until_ms = context.clock.now_ms() + RECLAIM_MS
+                context.wheel.add(RECLAIM_MS, self._owner.waiters.wake)
+        return context.clock.now_ms() < self._reclaim_until_ms
+
+    def reclaim(self, member: str, acknowledgements: Sequence[Acknowledgement]) -> None:
+        """Lock the named records that nobody holds, so that `member` can acknowledge them. Raises KafkaError."""
+        context, ledger = self._context, self.ledger
+        missing = [one for one in acknowledgements if ledger.first_not_held(member, one.first, one.stop) is not None]
+        if not missing or not self.open or missing[-1].stop > self.partition.high_watermark:
+            return
+        settings = self._settings()
+        if sum(one.stop - one.first for one in missing) > settings.locks_max:
+            return
+        self._awaits_holders()
+        self._admit_below(missing[-1].stop, settings)
+        ledger.end_delays(context.wall_time_ms())
+        for first, stop, _ in missing:
+            ledger.reclaim(member, first, stop, context.clock.now_ms() + settings.lock_ms)
+        self._arm()
+
+    def _admit_below(self, stop: int, settings: ShareSettings) -> None:
+        """The earlier leader may have delivered records without a command that says so. Raises KafkaError until they are read here, too."""
+        self._check_last_read()
+        self._used_ms = self._context.clock.now_ms()
+        effort = 0
+        while self.ledger.end_offset < stop:
+            cost = self._admit(settings)
+            effort += cost
+            if not cost or effort >= RUNS_PER_TURN:
+                self._arm()
+                raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The new leader is still reading these records; try again.")
 
     # Changes that are replicated
 
@@ -241,7 +293,7 @@ class Queue:
         except KafkaError as error:
             self._maybe_report_late(error)
             raise
-        if all(one.verdict == Verdict.RENEW for one in acknowledgements):
+        if all(one.verdict.keeps_lock for one in acknowledgements):
             done(ErrorCode.NONE)
         else:
             self._changed(done)
@@ -270,7 +322,11 @@ class Queue:
         if lost:
             self._context.counts["lost"] += lost
             text = "share group %r has lost unfinished records of %s-%d, %d so far: offsets below %d were deleted"
-            self._context.report(LOST, text, self.group, partition.topic, partition.index, ledger.totals.lost, partition.log_start_offset, count=lost)
+            facts = partition.topic, partition.index, ledger.totals.lost, partition.log_start_offset
+            if self._context.settings(self.group).holds_retention:
+                self._context.warn(text, self.group, *facts)  # somebody has deleted them on purpose, as `celery purge` does
+            else:
+                self._context.report(LOST, text, self.group, *facts, count=lost)
             self._owner.write(self.group)
         return bool(lost)
 

@@ -40,6 +40,7 @@ class PartitionQueues:
         partition.shares.lead(self)
         for queue in self.queues.values():
             queue.open = True
+            queue.inherited = True
             if queue.ledger.waiting.dead:
                 has_dead(queue)
 

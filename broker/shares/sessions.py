@@ -10,20 +10,21 @@ from broker.settings import int_setting
 from broker.shares.context import ShareContext
 from broker.shares.table import QueueTable
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import CLOSE, EPOCH_MAX
 from wal.entry import GroupId
 
-OPEN, CLOSE = 0, -1
-"""Special epochs."""
-EPOCH_MAX = 2**31 - 1
 WATCH_MS = 250
 PARTITIONS_MAX = 100_000
 """In all sessions of a node."""
 
 
 class Session:
-    """`epoch`: that of the next request. `partitions`: in the order of their turns. `holding`: where the member may have locks."""
+    """`epoch`: that of the next request. `partitions`: in the order of their turns. `holding`: where the member may have locks.
 
-    __slots__ = ("connection", "ended", "epoch", "group", "holding", "member", "partitions")
+    `prefetches`: its last fetch had the mode PREFETCH.
+    """
+
+    __slots__ = ("connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches")
 
     def __init__(self, group: str, member: str, connection: ClientConnection) -> None:
         self.group = group
@@ -31,6 +32,7 @@ class Session:
         self.connection = connection
         self.epoch = 1
         self.ended = False
+        self.prefetches = False
         self.partitions: dict[GroupId, None] = {}
         self.holding: dict[GroupId, None] = {}
 

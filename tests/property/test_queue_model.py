@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from broker.shares.acknowledgements import Verdict
 from broker.shares.dead_letters import ENABLE
 from broker.shares.holds import HOLD_HEADER
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench, Member
 
 LOCK_MS, BACKOFF_MS, DELIVERIES = 8000, 500, 3

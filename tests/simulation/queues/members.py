@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
+from chronik._kafka.sharing import Verdict
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.wire import Wire, acknowledge_request, acquired, fetch_request
 from tests.simulation.scheduler import SECOND_US

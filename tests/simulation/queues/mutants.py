@@ -24,7 +24,7 @@ def _holes_count_as_finished():
 
 def _locks_end_early():
     original = Ledger.lock
-    return [(Ledger, "lock", lambda ledger, member, stop, until_ms: original(ledger, member, stop, 0))]
+    return [(Ledger, "lock", lambda ledger, member, stop, *_: original(ledger, member, stop, 0))]
 
 
 QUEUE_MUTANTS = {

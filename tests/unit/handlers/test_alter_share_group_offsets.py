@@ -1,9 +1,9 @@
 """AlterShareGroupOffsets (KIP-932)."""
 
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as messages
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 _BODY = {"group_id": "g", "topics": [{"topic_name": "events", "partitions": [{"partition_index": 0}]}]}

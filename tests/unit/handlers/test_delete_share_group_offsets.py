@@ -4,11 +4,11 @@ import pytest
 
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
 from broker.settings.broker import KEEP_DELETED
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.delete_groups import DeleteGroupsRequest
 from chronik._kafka.protocol._generated.delete_share_group_offsets import DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 RIGHTS = [({"group_id": "g", "topics": [{"topic_name": "events"}]}, [(Operation.DELETE, Resource.GROUP), (Operation.READ, Resource.TOPIC)])]

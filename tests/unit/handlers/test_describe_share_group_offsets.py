@@ -1,7 +1,7 @@
 """DescribeShareGroupOffsets (KIP-1226), and the lag in metrics."""
 
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 _BODY = {"groups": [{"group_id": "g", "topics": [{"topic_name": "events", "partitions": [0]}]}]}

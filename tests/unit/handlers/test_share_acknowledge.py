@@ -1,8 +1,8 @@
 """ShareAcknowledge (KIP-932, KIP-1222)."""
 
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 RIGHTS = [({"group_id": "g", "member_id": "m", "share_session_epoch": 1}, [(Operation.READ, Resource.GROUP)])]

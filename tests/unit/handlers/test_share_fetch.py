@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from broker.shares.acknowledgements import Verdict
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasRequestEntryData, EntityData, OpData
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.sharing import Verdict
 from tests.unit.handlers.group_world import EVENTS_ID
 from tests.unit.shares.bench import Bench, Member
 

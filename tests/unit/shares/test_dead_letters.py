@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.acknowledgements import Verdict
 from broker.shares.dead_letters import AUTO_CREATE, ENABLE
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 NAME, COPY = "errors.deadletterqueue.topic.name", "errors.deadletterqueue.copy.record.enable"

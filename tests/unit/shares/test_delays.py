@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from broker.shares.acknowledgements import Verdict
 from broker.shares.holds import HOLD_HEADER, TIME_MS_MAX, held_until_ms
 from broker.shares.table import GROUP_BYTES, RUN_BYTES
 from chronik._kafka.records.reader import read_batches
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 

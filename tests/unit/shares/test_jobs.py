@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from broker.shares.acknowledgements import Verdict
 from broker.shares.context import EXPIRED
 from broker.shares.cutting import OpenBatch
 from broker.shares.dead_letters import ENABLE
@@ -13,9 +12,11 @@ from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from chronik._kafka.protocol._generated.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 OFTEN = {"log.retention.check.interval.ms": "500"}
@@ -54,6 +55,16 @@ def test_nothing_is_dropped_while_the_settings_may_be_stale(monkeypatch):
     bench.configure({"share.retention.hold.enable": "false"})
     bench.wait(5000)
     assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == Jobs(dead=1, lost=1)
+
+
+def test_deleting_the_records_of_a_group_that_holds_retention_is_no_problem_in_health():
+    bench = Bench({"share.retention.hold.enable": "true"})
+    bench.produce(3)
+    bench.join().fetch(max_records=1)
+    partition = DeleteRecordsPartition(partition_index=0, offset=3)
+    bench.call(DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="jobs", partitions=[partition])], timeout_ms=5000))
+    assert bench.jobs() == Jobs(locked=1, lost=2)
+    assert not bench.process.node.base.troubles.counts().get("queue_records_lost")
 
 
 def test_a_poison_job_repeats_few_others():

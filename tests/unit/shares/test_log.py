@@ -8,10 +8,11 @@ import pytest
 from broker.partition.runs import Run
 from broker.partition.shares import Change, Progress, ShareCommand, ShareLog
 from broker.settings.groups import GroupSettings
-from broker.shares.acknowledgements import Acknowledgement, Verdict
+from broker.shares.acknowledgements import Acknowledgement
 from broker.shares.ledger import Ledger
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.sharing import Verdict
 from tests.examples import examples
 from tests.unit.shares.bench import Bench
 
@@ -37,7 +38,7 @@ def test_runs_and_their_replay_agree_with_a_table_of_records(seed):
                 ledger.acknowledge(*arguments)
         else:
             ledger.acknowledge(*arguments)
-            for offset in offsets if verdict != Verdict.RENEW else ():
+            for offset in () if verdict.keeps_lock else offsets:
                 del holders[offset]
                 failures[offset] += 1
                 if verdict != Verdict.RELEASE or failures[offset] == 5:

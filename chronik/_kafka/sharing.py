@@ -1,0 +1,34 @@
+"""The numbers in ShareFetch and ShareAcknowledge that brokers and clients must agree on, with Chronik's own (docs/adr/0112)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+OPEN, CLOSE = 0, -1
+"""The epochs that open and close a share session."""
+EPOCH_MAX = 2**31 - 1
+
+RECORD_LIMIT = 1
+"""The acquire mode that fills `max_records`. Mode 0 prefers to end with a whole batch. Neither exceeds it."""
+PREFETCH = 100
+"""Not in Kafka: `RECORD_LIMIT` for a worker that holds records for long, also before it begins with them.
+
+A repeated delivery counts only after `Verdict.BEGIN`, and the worker can take its locks along to a new leader.
+"""
+RECLAIM_MS = 2_000
+"""A new leader delivers nothing to such workers for this long, so that they can take their locks back first."""
+
+
+class Verdict(IntEnum):
+    """Kafka's acknowledge types. GAP: the client has found no record at the offset. BEGIN, not in Kafka: RENEW, and the work has begun."""
+
+    GAP = 0
+    ACCEPT = 1
+    RELEASE = 2
+    REJECT = 3
+    RENEW = 4
+    BEGIN = 100
+
+    @property
+    def keeps_lock(self) -> bool:
+        return self >= Verdict.RENEW
