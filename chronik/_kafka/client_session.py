@@ -35,7 +35,7 @@ class LoginRefusedError(Exception):
 
 
 class ClientSession:
-    """Has one request at a time. `versions` has the first and last version of each API, once a response to ApiVersions is decoded."""
+    """`versions` has the first and last version of each API, once a response to ApiVersions is decoded."""
 
     def __init__(self, client_id: str) -> None:
         self.versions: dict[int, tuple[int, int]] = {}
@@ -62,10 +62,14 @@ class ClientSession:
         parts = head, b"\0" if version >= request.first_flexible_version else b"", request.encode(version)
         return b"".join((sum(map(len, parts)).to_bytes(4, "big"), *parts))
 
-    def decode(self, frame: bytes | bytearray, response: type[Response], version: int, now_s: float) -> Response:
-        """Return the response in a frame without its length. Raises ConnectionError, ProtocolError or LoginRefusedError."""
-        if (found := int.from_bytes(frame[:4], "big")) != self._correlation_id:
-            raise ConnectionError(f"the broker responded to request {found}, not {self._correlation_id}")
+    def decode(self, frame: bytes | bytearray, response: type[Response], version: int, now_s: float, later: int = 0) -> Response:
+        """Return the response in a frame without its length. Raises ConnectionError, ProtocolError or LoginRefusedError.
+
+        `later`: the number of requests that were encoded after the one that it answers.
+        """
+        expected = (self._correlation_id - later) & 0x7FFFFFFF
+        if (found := int.from_bytes(frame[:4], "big")) != expected:
+            raise ConnectionError(f"the broker responded to request {found}, not {expected}")
         has_tags = version >= response.first_flexible_version and response.api_key != ApiVersionsResponse.api_key
         answer = response.decode(frame, 5 if has_tags else 4, version)[0]
         self._note(answer, now_s)

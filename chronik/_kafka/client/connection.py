@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 import time
 from typing import Self
 
@@ -63,6 +64,16 @@ class Connection:
         """For `select`: readable when a response arrives."""
         return self._socket.fileno()
 
+    @property
+    def has_decrypted_bytes(self) -> bool:
+        """Whether a response has begun to arrive that `select` does not show."""
+        return isinstance(self._socket, ssl.SSLSocket) and self._socket.pending() > 0
+
+    @property
+    def renews_login(self) -> bool:
+        """Whether `start` is about to log in again. It can do that only when all responses have arrived."""
+        return self._login is not None and time.monotonic() >= self._session.renew_at_s
+
     def ask(self, request: Message, response: type[Response], last: int = 32767) -> Response:
         """Send `request` in the newest version that both sides know, at most `last`."""
         return self.send(request, response, self.version(request, last))
@@ -85,9 +96,9 @@ class Connection:
         self.start(request, version)
         return self.finish(response, version)
 
-    def start(self, request: Message, version: int) -> None:
-        """Send a request; `finish` returns its response. There may be one at a time."""
-        if self._login is not None and time.monotonic() >= self._session.renew_at_s:
+    def start(self, request: Message, version: int, earlier: int = 0) -> None:
+        """Send a request; `finish` returns its response. `earlier`: the number of requests whose responses are still to come."""
+        if self._login is not None and self.renews_login and not earlier:
             self._log_in(self._login)
         self._throttled_s = self._session.throttled_s(time.monotonic())
         try:
@@ -95,12 +106,12 @@ class Connection:
         except OSError as error:
             raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
 
-    def finish(self, response: type[Response], version: int) -> Response:
-        """Receive the response to the last request."""
+    def finish(self, response: type[Response], version: int, later: int = 0) -> Response:
+        """Receive the next response. `later`: the number of requests that were started after its own."""
         size = int.from_bytes(self._receive(4), "big")
         if not 4 <= size <= RESPONSE_BYTES_MAX:
             raise UnansweredError(f"{self.address} is not a Kafka broker, or expects TLS")
-        return self._session.decode(self._receive(size), response, version, time.monotonic())
+        return self._session.decode(self._receive(size), response, version, time.monotonic(), later)
 
     def _receive(self, size: int) -> bytes:
         data = bytearray(size)

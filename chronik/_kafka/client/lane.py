@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from typing import Any, TypeVar
 
+from chronik._kafka.client.bell import Bell
 from chronik._kafka.client.client import RETRY_S, Client
 from chronik._kafka.client.errors import RefusedError, is_temporary
 
@@ -20,7 +21,7 @@ class Lane:
     A job touches none of the owner's state: `collect` gives its result to a callback, on the owner's thread. `wake` is set when a job ends.
     """
 
-    def __init__(self, client: Client, wake: threading.Event) -> None:
+    def __init__(self, client: Client, wake: threading.Event | Bell) -> None:
         self._client = client
         self._wake = wake
         self._job: tuple[Future[Any], Callable[[Any], None], Callable[[Exception], None]] | None = None
