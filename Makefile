@@ -133,7 +133,7 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-SUITES := kafka_python java logins consumer_groups streams_groups queues mirror registry admin_api applications sql
+SUITES := kafka_python java logins consumer_groups streams_groups queues celery_tests mirror registry admin_api applications sql
 SUITE ?= kafka_python
 
 # Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run. ONLY=flink selects a part of applications.

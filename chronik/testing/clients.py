@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote, urlencode
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,12 @@ class Access:
             if self.certificate_file is not None:
                 context.load_cert_chain(self.certificate_file)
         return _given({**self._arguments(), "ssl_context": context})
+
+    def for_celery(self) -> str:
+        scheme = "chroniks" if self.protocol.endswith("SSL") else "chronik"
+        login = "" if self.user is None or self.password is None else f"{quote(self.user, safe='')}:{quote(self.password, safe='')}@"
+        query = urlencode(_given({"login_method": self.mechanism, "ssl_ca_certs": self.ca_file, "ssl_certfile": self.certificate_file}))
+        return ";".join(f"{scheme}://{login}{server}{'?' if query else ''}{query}" for server in self.servers.split(","))
 
     def _locations(self) -> dict[str, str | None]:
         return {"ssl.ca.location": self.ca_file, "ssl.certificate.location": self.certificate_file, "ssl.key.location": self.certificate_file}

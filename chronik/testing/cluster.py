@@ -166,6 +166,10 @@ class Cluster:
         """Address, login and TLS for aiokafka: `AIOKafkaProducer(**kafka.aiokafka_config())`."""
         return self._access(user).for_aiokafka()
 
+    def celery_url(self, user: str | None = None) -> str:
+        """Address, login and TLS for Celery: `Celery(broker=kafka.celery_url())`, after `import chronik.celery`."""
+        return self._access(user).for_celery()
+
     def schema_registry_config(self, user: str | None = None) -> dict[str, Any]:
         """URL, login and TLS for confluent-kafka's `SchemaRegistryClient`."""
         return self._access(user).for_schema_registry()

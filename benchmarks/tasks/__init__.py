@@ -1,0 +1,1 @@
+"""Celery on Chronik, RabbitMQ and Redis: `python -m benchmarks.tasks`."""

@@ -1,0 +1,42 @@
+"""The Celery application of the benchmark. As a program, it is a caller: `python -m benchmarks.tasks.app COUNT PAUSE_S`."""
+
+from __future__ import annotations
+
+import json
+import os
+import struct
+import sys
+import time
+
+from celery import Celery
+
+import chronik.celery  # noqa: F401
+
+SETTINGS, JOURNAL = "BENCH_CELERY", "BENCH_JOURNAL"
+TIMES = struct.Struct("dd")
+"""In the journal, for each task: when `delay()` was called, and when the task started."""
+
+
+def stamp(sent_s: float) -> None:
+    started_s = time.time()
+    with open(os.environ[JOURNAL], "ab", buffering=0) as journal:
+        journal.write(TIMES.pack(sent_s, started_s))
+
+
+app = Celery("bench")
+app.conf.update(json.loads(os.environ.get(SETTINGS, "{}")), task_acks_late=True, task_ignore_result=True)
+task = app.task(name="stamp")(stamp)
+
+
+def call(count: int, pause_s: float) -> None:
+    """Connects, and waits for the end of its input, so that several callers begin together."""
+    task.delay(0.0)
+    sys.stdin.read()
+    for _ in range(count):
+        task.delay(time.time())
+        if pause_s:
+            time.sleep(pause_s)
+
+
+if __name__ == "__main__":
+    call(int(sys.argv[1]), float(sys.argv[2]))

@@ -1,0 +1,278 @@
+"""A channel of kombu: publishes messages, and hands those of its queues to their consumers."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from itertools import count
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import kombu
+from amqp.exceptions import RecoverableConnectionError
+from kombu.transport.base import StdChannel
+
+from chronik._celery.bindings import PRIVATE
+from chronik._celery.envelope import Envelope, from_record
+from chronik._celery.inboxes import Inbox
+from chronik._celery.link import Link
+from chronik._celery.provisioning import ensure_group, ensure_topic
+from chronik._celery.queues import PRIORITIES, QueueMethods
+from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
+from chronik._celery.settings import warn_once
+from chronik._kafka.client.share_consumer import ShareConsumer
+from chronik._kafka.client.share_holdings import Job
+from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import Verdict
+
+if TYPE_CHECKING:
+    from chronik._celery.transport import Transport
+
+PREFETCH_MAX = 1_000
+"""In place of 0, which means no limit. The locks of a partition must be enough for several workers."""
+GET_S = 5.0
+TRANSIENT = 1
+
+
+class Message(kombu.Message):  # type: ignore[misc]
+    """`begin`, if it is not None, is to be called before the task starts."""
+
+    begin: Callable[[], None] | None = None
+
+
+class _Subscription(NamedTuple):
+    """`inbox`: None for a shared queue."""
+
+    queue: str
+    callback: Callable[[Message], None]
+    no_ack: bool
+    inbox: Inbox | None
+
+
+class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
+    """`_unsettled`: for each delivery tag, the function that takes its verdict. `_getters`: the consumers of `basic_get`, by queue."""
+
+    def __init__(self, transport: Transport, channel_id: int) -> None:
+        self.connection = transport
+        self.channel_id = channel_id
+        self.closed = False
+        self._tags = count(1)
+        self._prefetch = PREFETCH_MAX
+        self.reset()
+
+    def reset(self) -> None:
+        """Drop all consumers without a word to the cluster. The child of a fork does that."""
+        self._subscriptions: dict[str, _Subscription] = {}
+        self._by_topic: dict[str, _Subscription] = {}
+        self._unsettled: dict[int, Callable[[Verdict], None]] = {}
+        self._consumer: ShareConsumer | None = None
+        self._getters: dict[str, ShareConsumer] = {}
+
+    @property
+    def link(self) -> Link:
+        if self.closed:
+            raise RecoverableConnectionError("the channel is closed")
+        return self.connection.link
+
+    def close(self) -> None:
+        """Messages that are not acknowledged go back to their queues."""
+        if self.closed:
+            return
+        link = self.link
+        for tag in list(self._subscriptions):
+            self.basic_cancel(tag)
+        for consumer in filter(None, (self._consumer, *self._getters.values())):
+            link.close_consumer(consumer)
+        self.reset()
+        self.closed = True
+        self.connection.close_channel(self)
+
+    # Publishing
+
+    def prepare_message(
+        self,
+        body: bytes | str,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> Envelope:
+        if priority:
+            warn_once(PRIORITIES)
+        return Envelope(body, content_type, content_encoding, headers or {}, {**(properties or {}), "priority": priority or 0})
+
+    def basic_publish(self, message: Envelope, exchange: str | None = "", routing_key: str | None = "", **_: Any) -> None:
+        """Returns when a majority of the replicas has the message on disk. Only events are sent in the background."""
+        message.exchange = exchange or ""
+        message.routing_key = routing_key or ""
+        if isinstance(message.properties.get("reply_to"), kombu.Queue):
+            message.properties["reply_to"] = message.properties["reply_to"].name
+        is_transient = message.properties.get("delivery_mode") == TRANSIENT
+        if is_transient and self.connection.kinds.get(message.exchange) == TOPIC and not message.is_task:
+            self.link.events.send(message)
+            return
+        with self.link.publisher() as publisher:
+            publisher.publish([message])
+
+    # Consumers
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        self._prefetch = prefetch_count or PREFETCH_MAX
+        if self._consumer is not None:
+            self._consumer.limit(self._prefetch)
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Message], None], consumer_tag: str = "", **_: Any) -> str:
+        link, declared = self.link, self.declared(queue)
+        has_tasks = not no_ack
+        inbox = None
+        with link.publisher() as publisher:
+            if declared.is_shared(has_tasks):
+                ensure_topic(publisher.client, link.settings.names, link.settings.names.topic(queue))
+                if not self._by_topic:
+                    ensure_group(publisher.client, link.settings.names)
+            else:
+                inbox = link.inboxes.open(link.settings, queue, publisher.client)
+                for binding in declared.bindings:
+                    inbox.bind(publisher.client, binding)  # an earlier consumer may have taken the inbox with it
+            if declared.may_be_private and has_tasks:
+                for binding in declared.bindings:
+                    if inbox is not None:
+                        publisher.bindings.add(PRIVATE, Binding(binding.exchange, FANOUT, ""))
+                    elif not is_implied(queue, binding):
+                        publisher.bindings.add(queue, binding)
+        tag = consumer_tag or f"chronik-{next(self._tags)}"
+        self._subscriptions[tag] = _Subscription(queue, callback, no_ack, inbox)
+        if inbox is None:
+            self._subscribe()
+        else:
+            inbox.listen(link.bell.set)
+        return tag
+
+    def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
+        if self.closed:
+            return
+        link = self.link
+        subscription = self._subscriptions.pop(consumer_tag, None)
+        if subscription is None:
+            return
+        if subscription.inbox is None:
+            self._subscribe()
+            return
+        subscription.inbox.stop_listening(link.bell.set)
+        if not subscription.inbox.has_listeners:
+            link.inboxes.delete(link.settings, subscription.queue)
+
+    def _subscribe(self) -> None:
+        names = self.link.settings.names
+        self._by_topic = {names.topic(one.queue): one for one in self._subscriptions.values() if one.inbox is None}
+        if self._consumer is None:
+            self._consumer = self.link.open_consumer()
+            self._consumer.limit(self._prefetch)
+        self._consumer.subscribe(self._by_topic)
+
+    def deliver(self) -> bool:
+        """Hand one message to its consumer. Remote control comes before tasks. Returns whether there was one."""
+        for subscription in self._subscriptions.values():
+            inbox = subscription.inbox
+            if inbox is not None and inbox.waiting:
+                subscription.callback(self._from_inbox(inbox, subscription.queue, subscription.no_ack))
+                return True
+        job = None if self._consumer is None else self._consumer.take()
+        if self._consumer is None or job is None:
+            return False
+        subscription = self._by_topic[job.source.topic]
+        message = self._from_job(self._consumer, job, subscription.queue, subscription.no_ack)
+        try:
+            subscription.callback(message)
+        except Exception:
+            if message.begin is not None:
+                message.begin()  # a message that Celery cannot even read ends its worker, and must become a dead letter, too
+            raise
+        return True
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
+        link = self.link
+        inbox = link.inboxes.find(link.settings, queue)
+        if inbox is None:
+            return self._get_job(queue, no_ack)
+        with link.publisher() as publisher:
+            inbox.catch_up(publisher.client)
+        return self._from_inbox(inbox, queue, no_ack) if inbox.waiting else None
+
+    def _get_job(self, queue: str, no_ack: bool) -> Message | None:
+        """The queue may have only tasks that are delayed or with others, so the wait has a limit."""
+        link = self.link
+        if queue not in self._getters:
+            self._getters[queue] = link.open_consumer()
+        consumer = self._getters[queue]
+        if self.count_messages(queue) <= consumer.taken_count:
+            return None
+        consumer.subscribe([link.settings.names.topic(queue)])
+        consumer.limit(consumer.taken_count + 1)
+        end_s = time.monotonic() + GET_S
+        job = consumer.take()
+        while job is None and time.monotonic() < end_s:
+            link.bell.wait(max(end_s - time.monotonic(), 0))
+            job = consumer.take()
+        consumer.limit(0)
+        link.bell.set()  # the other consumers of this connection may have missed it
+        return None if job is None else self._from_job(consumer, job, queue, no_ack)
+
+    # Messages
+
+    def _from_job(self, consumer: ShareConsumer, job: Job, queue: str, no_ack: bool) -> Message:
+        message = self._message(job.record, queue, is_redelivered=job.delivery > 1)
+        if no_ack:
+            consumer.settle(job, Verdict.ACCEPT)
+            return message
+        self._unsettled[message.delivery_tag] = lambda verdict: consumer.settle(job, verdict)
+        if job.delivery > 1:
+            message.begin = lambda: consumer.begin(job)
+        return message
+
+    def _from_inbox(self, inbox: Inbox, queue: str, no_ack: bool) -> Message:
+        record = inbox.waiting.popleft()
+        message = self._message(record, queue, is_redelivered=False)
+        bell = self.link.bell
+
+        def settle(verdict: Verdict) -> None:
+            if verdict == Verdict.RELEASE:
+                inbox.waiting.appendleft(record)
+                bell.set()
+
+        if not no_ack:
+            self._unsettled[message.delivery_tag] = settle
+        return message
+
+    def _message(self, record: Record, queue: str, is_redelivered: bool) -> Message:
+        found = from_record(record, queue)
+        delivery_info = {"exchange": found.exchange, "routing_key": found.routing_key, "redelivered": is_redelivered}
+        return Message(
+            found.body,
+            delivery_tag=next(self._tags),
+            content_type=found.content_type,
+            content_encoding=found.content_encoding,
+            delivery_info=delivery_info,
+            properties=found.properties,
+            headers=found.headers,
+            channel=self,
+        )
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        for tag in [one for one in self._unsettled if one <= delivery_tag] if multiple else [delivery_tag]:
+            self._settle(tag, Verdict.ACCEPT)
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        """Without `requeue`, a task becomes a dead letter."""
+        self._settle(delivery_tag, Verdict.RELEASE if requeue else Verdict.REJECT)
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        for tag in list(self._unsettled):
+            self._settle(tag, Verdict.RELEASE)
+
+    def _settle(self, tag: int, verdict: Verdict) -> None:
+        if self.closed:
+            raise RecoverableConnectionError("the channel is closed, and the message has gone back to its queue")
+        settle = self._unsettled.pop(tag, None)
+        if settle is not None:
+            settle(verdict)

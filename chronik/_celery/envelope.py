@@ -1,0 +1,85 @@
+"""Turns kombu's messages into records, and back (docs/formats/celery.md). Pure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from kombu.utils import json
+
+from chronik._kafka.records.reader import Record
+
+DELIVER_AT = "chronik.deliver.at"
+
+
+@dataclass(slots=True)
+class Envelope:
+    """A message. `exchange` and `routing_key` are set when it is published."""
+
+    body: bytes | str
+    content_type: str | None
+    content_encoding: str | None
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    exchange: str = ""
+    routing_key: str = ""
+
+    @property
+    def is_task(self) -> bool:
+        """Protocol 1 has the name of the task in the body. Only its properties tell it from an event or a reply."""
+        return "task" in self.headers or bool(self.properties.get("reply_to") and self.properties.get("correlation_id"))
+
+
+def to_record(message: Envelope, now_ms: int) -> Record:
+    """Name and id are repeated in headers of their own, for people and tools that do not know kombu."""
+    task_id = _bytes(message.headers.get("id"))
+    rest = {
+        "headers": message.headers,
+        "properties": message.properties,
+        "content-encoding": message.content_encoding,
+        "exchange": message.exchange,
+        "routing-key": message.routing_key,
+    }
+    headers = {
+        "task": _bytes(message.headers.get("task")),
+        "id": task_id,
+        "content-type": _bytes(message.content_type),
+        DELIVER_AT: _due(message.headers.get("eta")),
+        "kombu": json.dumps(rest, separators=(",", ":")).encode(),
+    }
+    body = message.body.encode(message.content_encoding or "utf-8") if isinstance(message.body, str) else message.body
+    return Record(0, now_ms, task_id, body, [(name, value) for name, value in headers.items() if value is not None])
+
+
+def from_record(record: Record, queue: str) -> Envelope:
+    """A record of another Kafka client needs only the headers `task` and `id`. A worker rejects one that has not even these."""
+    headers = dict(record.headers)
+    body = record.value or b""
+    content_type = (headers.get("content-type") or b"application/json").decode(errors="replace")
+    with suppress(ValueError, TypeError, KeyError):
+        rest = json.loads(headers["kombu"])
+        route = rest["exchange"], rest["routing-key"]
+        return Envelope(body, content_type, rest["content-encoding"], dict(rest["headers"]), dict(rest["properties"]), *route)
+    texts = {name: value.decode(errors="replace") for name, value in headers.items() if value is not None}
+    if "id" not in texts:
+        texts.pop("task", None)  # Celery's worker would stop at a task without an id
+    return Envelope(body, content_type, "utf-8", texts, {}, "", queue)
+
+
+def _bytes(text: object) -> bytes | None:
+    return None if text is None else str(text).encode(errors="replace")
+
+
+def _due(eta: object) -> bytes | None:
+    """A time without a zone is UTC, as for Celery's worker. That also reports a time that cannot be read."""
+    if not isinstance(eta, str):
+        return None
+    try:
+        moment = datetime.fromisoformat(eta)
+    except ValueError:
+        return None
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=UTC)
+    return moment.isoformat().encode()

@@ -1,0 +1,174 @@
+"""Private queues: replies, remote control, events and broadcasts. Each is a position in the topic of messages, and leaves nothing in the cluster.
+
+They belong to the process, because Celery declares a queue on one connection and reads it on another.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+
+from chronik._celery import log
+from chronik._celery.provisioning import ensure_topic
+from chronik._celery.routing import DIRECT, Binding, read_address
+from chronik._celery.settings import Names, Settings
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.offsets import LATEST, Place, list_offsets
+from chronik._kafka.committed import committed_records
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.records.reader import Record
+
+WAIT_MS = 1_000
+RETRY_S = 0.2
+WAITING_MAX = 1_000
+"""Further messages stay in the topic until these are taken."""
+UNUSED_S = 3_600.0
+"""An inbox that nobody reads is forgotten after this time, like its messages."""
+
+
+class Inbox:
+    """`_offsets`: the next in each partition that can have its messages. A thread reads them while there are `_listeners`."""
+
+    def __init__(self, name: str, settings: Settings) -> None:
+        self.waiting: deque[Record] = deque()
+        self.used_s = time.monotonic()
+        self._name = name
+        self._settings = settings
+        self._bindings: frozenset[Binding] = frozenset()
+        self._offsets: dict[Place, int] = {}
+        self._listeners: list[Callable[[], None]] = []
+        self._is_reading = False
+        self._lock = threading.Lock()
+
+    @property
+    def has_listeners(self) -> bool:
+        return bool(self._listeners)
+
+    def bind(self, client: Client, binding: Binding | None = None) -> None:
+        """Collect the matching messages from now on. None: those that are sent to the queue by its name."""
+        binding = binding or Binding("", DIRECT, self._name)
+        if binding in self._bindings:
+            return
+        topic = self._settings.names.messages
+        count = len(ensure_topic(client, self._settings.names, topic).partitions)
+        spots = binding.spots()
+        places = {(topic, number % count) for number in (range(count) if spots is None else spots)}
+        ends = list_offsets(client, dict.fromkeys(places - self._offsets.keys(), LATEST))
+        with self._lock:
+            self._offsets = ends | self._offsets
+            self._bindings |= {binding}
+
+    def unbind(self, binding: Binding) -> None:
+        self._bindings -= {binding}
+
+    def catch_up(self, client: Client) -> None:
+        """Read what has arrived, unless the thread does that."""
+        if self._is_reading or self.waiting:
+            return
+        for place, end in list_offsets(client, dict.fromkeys(self._offsets, LATEST)).items():
+            fetcher = Fetcher(client, wait_ms=0)
+            while self._offsets[place] < end and not self.waiting:
+                self._fetch(fetcher, {place: self._offsets[place]})
+
+    def listen(self, on_messages: Callable[[], None]) -> None:
+        with self._lock:
+            self._listeners.append(on_messages)
+            if not self._is_reading:
+                self._is_reading = True
+                threading.Thread(target=self._read, name="chronik-inbox", daemon=True).start()
+        on_messages()
+
+    def stop_listening(self, on_messages: Callable[[], None]) -> None:
+        with self._lock:
+            self._listeners.remove(on_messages)
+        self.used_s = time.monotonic()
+
+    def _goes_on(self) -> bool:
+        with self._lock:
+            self._is_reading = bool(self._listeners)
+            return self._is_reading
+
+    def _read(self) -> None:
+        with self._settings.client(min(self._settings.timeout_s, 3) + WAIT_MS / 1000) as client:
+            fetcher = Fetcher(client, WAIT_MS)
+            places = set(self._offsets)
+            is_failing = False
+            while self._goes_on():
+                offsets = dict(self._offsets)
+                if places != offsets.keys():
+                    places = set(offsets)
+                    fetcher.reset()
+                error = self._attempt(client, fetcher, offsets)
+                if error is not None and not is_failing and not is_temporary(error):
+                    log.warning("The queue %s gets no messages: %s. Trying again", self._name, error)
+                is_failing = error is not None
+
+    def _attempt(self, client: Client, fetcher: Fetcher, offsets: dict[Place, int]) -> Exception | None:
+        if len(self.waiting) >= WAITING_MAX:
+            time.sleep(RETRY_S / 10)
+            return None
+        try:
+            try:
+                self._fetch(fetcher, offsets)
+            except RefusedError as error:
+                if error.code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    raise
+                ensure_topic(client, self._settings.names, self._settings.names.messages)
+        except (RefusedError, UnreachableError, OSError, ValueError) as error:
+            time.sleep(RETRY_S)
+            return error
+        return None
+
+    def _fetch(self, fetcher: Fetcher, offsets: dict[Place, int]) -> None:
+        for place, found in fetcher.fetch(offsets):
+            if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+                self._offsets[place] = fetcher.nearest(place, offsets[place])
+                return
+            self._collect(place, found)
+
+    def _collect(self, place: Place, found: PartitionData) -> None:
+        with self._lock:
+            self._offsets[place], records = committed_records(found, self._offsets[place])
+            self.waiting.extend(record for record in records if self._is_own(record))
+            listeners = list(self._listeners) if self.waiting else []
+        for on_messages in listeners:
+            on_messages()
+
+    def _is_own(self, record: Record) -> bool:
+        exchange, routing_key = read_address(record.key)
+        return any(binding.matches(exchange, routing_key) for binding in self._bindings)
+
+
+class Inboxes:
+    """All of one process, by cluster, namespace and name."""
+
+    def __init__(self) -> None:
+        self._inboxes: dict[tuple[frozenset[tuple[str, int]], Names, str], Inbox] = {}
+
+    def find(self, settings: Settings, name: str) -> Inbox | None:
+        inbox = self._inboxes.get((frozenset(settings.servers), settings.names, name))
+        if inbox is not None:
+            inbox.used_s = time.monotonic()
+        return inbox
+
+    def open(self, settings: Settings, name: str, client: Client) -> Inbox:
+        inbox = self.find(settings, name)
+        if inbox is None:
+            self._forget_unused()
+            inbox = self._inboxes.setdefault((frozenset(settings.servers), settings.names, name), Inbox(name, settings))
+        inbox.bind(client)
+        return inbox
+
+    def delete(self, settings: Settings, name: str) -> None:
+        self._inboxes.pop((frozenset(settings.servers), settings.names, name), None)
+
+    def _forget_unused(self) -> None:
+        oldest_s = time.monotonic() - UNUSED_S
+        for key, inbox in list(self._inboxes.items()):
+            if inbox.used_s < oldest_s and not inbox.has_listeners:
+                self._inboxes.pop(key, None)

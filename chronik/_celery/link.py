@@ -1,0 +1,125 @@
+"""What one kombu connection has in this process: its sockets, threads and declarations."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from weakref import WeakSet
+
+from amqp.exceptions import ChannelError, RecoverableConnectionError
+from kombu.exceptions import OperationalError
+
+from chronik._celery import log
+from chronik._celery.events import EventSender
+from chronik._celery.inboxes import Inboxes
+from chronik._celery.provisioning import Upkeep
+from chronik._celery.publishing import NoQueueError, Publisher
+from chronik._celery.routing import Declared
+from chronik._celery.settings import Settings
+from chronik._kafka.client.bell import Bell
+from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.errors import DENIED, RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.share_consumer import ShareConsumer
+from chronik._kafka.errors import ErrorCode
+
+CONSUMER_TIMEOUT_S = 3.0
+"""Of the requests that find leaders. A silent broker should not delay them for long."""
+_LOGIN_ERRORS = (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.UNSUPPORTED_SASL_MECHANISM, ErrorCode.ILLEGAL_SASL_STATE)
+
+
+class FinalError(ChannelError, OperationalError):  # type: ignore[misc]
+    """Trying again does not help. kombu would do that without a pause, and for remote control without an end."""
+
+
+@contextmanager
+def translated() -> Iterator[None]:
+    """Raise kombu's errors. Celery retries a connection error, and then raises `OperationalError`."""
+    try:
+        yield
+    except RefusedError as error:
+        if is_temporary(error) or error.code in _LOGIN_ERRORS:
+            raise RecoverableConnectionError(str(error)) from error
+        advice = "; see docs/guides/celery.md#rights" if error.code in DENIED else ""
+        raise FinalError(f"{error}{advice}") from error
+    except (UnreachableError, OSError) as error:
+        raise RecoverableConnectionError(str(error).partition("; start the cluster")[0]) from error
+    except (NoQueueError, UnsupportedApiError) as error:
+        raise FinalError(str(error)) from error
+
+
+@cache
+def _inboxes_of(_pid: int) -> Inboxes:
+    return Inboxes()
+
+
+class Link:
+    """It is never used across a fork: the child makes a new one. `queues` and `kinds`: see `Publisher`."""
+
+    def __init__(self, settings: Settings, queues: dict[str, Declared], kinds: dict[str, str]) -> None:
+        self.settings = settings
+        self.pid = os.getpid()
+        self.inboxes = _inboxes_of(self.pid)
+        self.events = EventSender(Publisher(settings, queues, kinds))
+        self._publisher = Publisher(settings, queues, kinds)
+        self._turn = threading.RLock()
+        self._bell: Bell | None = None
+        self._consumers: list[ShareConsumer] = []
+        _links.add(self)
+
+    @property
+    def bell(self) -> Bell:
+        """It is set when a message may have arrived."""
+        if self._bell is None:
+            self._bell = Bell()
+        return self._bell
+
+    @contextmanager
+    def publisher(self) -> Iterator[Publisher]:
+        """For one caller at a time. Raises kombu's errors."""
+        with self._turn, translated():
+            try:
+                yield self._publisher
+            except BaseException:
+                self._publisher.client.forget()  # a response may still be on its way
+                raise
+
+    def open_consumer(self) -> ShareConsumer:
+        names = self.settings.names
+        client = self.settings.client(min(self.settings.timeout_s, CONSUMER_TIMEOUT_S))
+        consumer = ShareConsumer(client, names.group, Upkeep(names), self.bell.set, log)
+        self._consumers.append(consumer)
+        return consumer
+
+    def close_consumer(self, consumer: ShareConsumer) -> None:
+        if consumer in self._consumers:
+            self._consumers.remove(consumer)
+            consumer.close()
+
+    def close(self) -> None:
+        self.events.close()
+        self._publisher.client.close()
+        if self._bell is not None:
+            self._bell.close()
+
+    def abandon(self) -> None:
+        """For the child of a fork."""
+        self.events.abandon()
+        for consumer in self._consumers:
+            consumer.abandon()
+        self._consumers = []
+
+
+_links: WeakSet[Link] = WeakSet()
+
+
+def _after_fork() -> None:
+    for link in list(_links):
+        link.abandon()
+    _links.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,216 @@
+"""Declares, binds, counts, purges and deletes the queues of one connection. The methods have the names and arguments of kombu's channels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+from amqp.exceptions import ChannelError, NotFound
+from kombu.transport.base import to_rabbitmq_queue_arguments
+
+from chronik._celery.link import Link
+from chronik._celery.provisioning import ensure_topic, find_topic
+from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Binding, Declared, is_implied
+from chronik._celery.settings import warn_once
+from chronik._kafka.client import partitions, share_groups, topics
+from chronik._kafka.client.client import Client
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.group_members import describe_members
+from chronik._kafka.client.offsets import EARLIEST, LATEST, Place, list_offsets
+from chronik._kafka.errors import ErrorCode
+
+if TYPE_CHECKING:
+    from chronik._celery.transport import Transport
+
+PRIORITIES = "Chronik ignores the priorities of tasks, because a queue is a log; give urgent tasks a queue of their own"
+_MET_ARGUMENTS = ("x-queue-type", "x-ha-policy")
+"""They ask RabbitMQ for replicas."""
+
+
+class QueueState:
+    """The result of `queue_declare`, like py-amqp's tuple. The counts cost requests, so they are found when somebody asks."""
+
+    def __init__(self, queue: str, count_messages: Callable[[], int], count_consumers: Callable[[], int]) -> None:
+        self.queue = queue
+        self._count_messages = count_messages
+        self._count_consumers = count_consumers
+
+    @cached_property
+    def message_count(self) -> int:
+        return self._count_messages()
+
+    @cached_property
+    def consumer_count(self) -> int:
+        return self._count_consumers()
+
+    def __getitem__(self, place: int) -> Any:
+        return getattr(self, ("queue", "message_count", "consumer_count")[place])
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter((self.queue, self.message_count, self.consumer_count))
+
+
+class QueueMethods:
+    """A part of `Channel`."""
+
+    connection: Transport
+
+    @property
+    def link(self) -> Link:
+        raise NotImplementedError
+
+    def declared(self, queue: str) -> Declared:
+        return self.connection.queues.get(queue) or Declared(queue)
+
+    # Exchanges
+
+    def exchange_declare(self, exchange: str, type: str | None = DIRECT, passive: bool = False, **_: Any) -> None:
+        if type not in (None, DIRECT, TOPIC, FANOUT):
+            raise ChannelError(f"the exchange {exchange!r} has the type {type!r}; with Chronik, use {DIRECT}, {TOPIC} or {FANOUT}")
+        if not passive:
+            self.connection.kinds[exchange] = type or DIRECT
+
+    def exchange_delete(self, exchange: str, **_: Any) -> None:
+        for declared in self.connection.queues.values():
+            for binding in [one for one in declared.bindings if one.exchange == exchange]:
+                self.queue_unbind(declared.name, exchange, binding.pattern)
+        self.connection.kinds.pop(exchange, None)
+
+    # Queues
+
+    def prepare_queue_arguments(self, arguments: Mapping[str, Any], **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
+    def queue_declare(
+        self,
+        queue: str = "",
+        passive: bool = False,
+        exclusive: bool = False,
+        auto_delete: bool = False,
+        arguments: Mapping[str, Any] | None = None,
+        **_: Any,
+    ) -> QueueState:
+        queue = queue or f"amq.gen-{uuid4()}"
+        link, names = self.link, self.link.settings.names
+        declared = Declared(queue, exclusive, auto_delete)
+        with link.publisher() as publisher:
+            if passive:
+                exists = link.inboxes.find(link.settings, queue) or find_topic(publisher.client, names.topic(queue))
+                if not exists:
+                    raise NotFound(f"NOT_FOUND - no queue {queue!r}: there is no topic {names.topic(queue)}", reply_code=404)
+            elif declared.may_be_private:
+                link.inboxes.open(link.settings, queue, publisher.client)
+            else:
+                _warn_of(arguments or {})
+                ensure_topic(publisher.client, names, names.topic(queue))
+        if not passive:
+            self.connection.queues.setdefault(queue, declared)
+        return QueueState(queue, partial(self.count_messages, queue), partial(self._count_consumers, queue))
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        link, declared = self.link, self.declared(queue)
+        binding = self._binding(exchange, routing_key)
+        with link.publisher() as publisher:
+            if declared.may_be_private:
+                link.inboxes.open(link.settings, queue, publisher.client).bind(publisher.client, binding)
+            elif not is_implied(queue, binding):
+                publisher.bindings.add(queue, binding)
+        declared.bindings |= {binding}
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        link, binding = self.link, self._binding(exchange, routing_key)
+        self.declared(queue).bindings -= {binding}
+        inbox = link.inboxes.find(link.settings, queue)
+        if inbox is not None:
+            inbox.unbind(binding)
+        with link.publisher() as publisher:
+            publisher.bindings.remove(queue, binding)
+
+    def queue_purge(self, queue: str, **_: Any) -> int:
+        """Deletes delayed tasks, too. Those that workers already have still run."""
+        link = self.link
+        topic = link.settings.names.topic(queue)
+        inbox = link.inboxes.find(link.settings, queue)
+        count = 0
+        if inbox is not None:
+            count = len(inbox.waiting)
+            inbox.waiting.clear()
+        with link.publisher() as publisher:
+            ends = _offsets(publisher.client, topic, LATEST)
+            if ends:
+                count += self._count_tasks(publisher.client, topic, ends)
+                partitions.delete_records(publisher.client, topic, {number: end for (_, number), end in ends.items()})
+        return count
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        if (if_empty and self.count_messages(queue)) or (if_unused and self._count_consumers(queue)):
+            return
+        link = self.link
+        is_private = not self.declared(queue).is_shared(has_tasks=True)
+        self._forget(queue)
+        if is_private:
+            return
+        topic = link.settings.names.topic(queue)
+        with link.publisher() as publisher:
+            publisher.bindings.remove(queue)
+            if find_topic(publisher.client, topic) is not None:
+                topics.delete(publisher.client, [topic])
+
+    def after_reply_message_received(self, queue: str) -> None:
+        self._forget(queue)
+
+    def _forget(self, queue: str) -> None:
+        """Remove the queue from this process."""
+        self.connection.queues.pop(queue, None)
+        self.link.inboxes.delete(self.link.settings, queue)
+
+    def count_messages(self, queue: str) -> int:
+        """Includes delayed tasks, and those that workers have and have not acknowledged."""
+        link = self.link
+        inbox = link.inboxes.find(link.settings, queue)
+        count = 0 if inbox is None else len(inbox.waiting)
+        if not self.declared(queue).is_shared(has_tasks=True):
+            return count
+        topic = link.settings.names.topic(queue)
+        with link.publisher() as publisher:
+            return count + self._count_tasks(publisher.client, topic, _offsets(publisher.client, topic, LATEST))
+
+    def _count_tasks(self, client: Client, topic: str, ends: Mapping[Place, int]) -> int:
+        if not ends:
+            return 0
+        try:
+            positions = share_groups.positions(client, self.link.settings.names.group)
+        except RefusedError as error:
+            if error.code != ErrorCode.GROUP_ID_NOT_FOUND:
+                raise
+            positions = {}
+        starts = _offsets(client, topic, EARLIEST) if ends.keys() - positions.keys() else {}
+        return sum(positions[place].lag or 0 if place in positions else end - starts[place] for place, end in ends.items())
+
+    def _count_consumers(self, queue: str) -> int:
+        link = self.link
+        if not self.declared(queue).is_shared(has_tasks=True):
+            return 0
+        topic = link.settings.names.topic(queue)
+        with link.publisher() as publisher:
+            if find_topic(publisher.client, topic) is None:
+                return 0
+            group = describe_members(publisher.client, link.settings.names.group) or {"members": []}
+        return sum(any(place["topic"] == topic for place in member["assignment"]) for member in group["members"])
+
+    def _binding(self, exchange: str, routing_key: str) -> Binding:
+        kind = self.connection.kinds.get(exchange, DIRECT)
+        return Binding(exchange, kind, "" if kind == FANOUT else routing_key or "")
+
+
+def _offsets(client: Client, topic: str, which: int) -> dict[Place, int]:
+    """Empty for a topic that does not exist."""
+    found = find_topic(client, topic)
+    return {} if found is None else list_offsets(client, {(topic, one.partition_index): which for one in found.partitions})
+
+
+def _warn_of(arguments: Mapping[str, Any]) -> None:
+    for name in arguments.keys() - set(_MET_ARGUMENTS):
+        warn_once(PRIORITIES if name == "x-max-priority" else f"Chronik ignores the argument {name!r} of queues; remove it")

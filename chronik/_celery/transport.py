@@ -1,0 +1,151 @@
+"""The transport of kombu: one connection with its channels, for blocking loops and for Celery's event loop.
+
+The death of a node is no error here. The client finds the new leaders by itself, so a worker keeps its tasks.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from itertools import count
+from typing import Any
+
+from amqp.exceptions import ChannelError, RecoverableConnectionError
+from kombu.transport import base
+
+import chronik
+from chronik._celery.channel import Channel
+from chronik._celery.link import Link
+from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Declared
+from chronik._celery.settings import PORT, SCHEME, read_settings
+
+TURN_S = 0.002
+
+
+class Transport(base.Transport):  # type: ignore[misc]
+    """kombu makes one for each connection. `queues` and `kinds`, the types of exchanges: what it has declared."""
+
+    driver_type = SCHEME
+    driver_name = SCHEME
+    default_port = PORT
+    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=frozenset((DIRECT, TOPIC, FANOUT)), heartbeats=False)
+    connection_errors = (RecoverableConnectionError, ConnectionError)
+    channel_errors = (ChannelError,)
+    recoverable_connection_errors = connection_errors
+    recoverable_channel_errors = ()
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        self.channels: list[Channel] = []
+        self.queues: dict[str, Declared] = {}
+        self.kinds: dict[str, str] = {}
+        self._link: Link | None = None
+        self._channel_ids = count(1)
+        self._hub: Any = None
+
+    @property
+    def default_connection_params(self) -> dict[str, Any]:
+        return {"hostname": "localhost", "port": PORT}
+
+    def driver_version(self) -> str:
+        return chronik.__version__
+
+    @property
+    def link(self) -> Link:
+        """The child of a fork gets its own. The process id tells, because some web servers fork without Python's hooks."""
+        if self._link is None:
+            raise RecoverableConnectionError("the connection is closed")
+        if self._link.pid != os.getpid():
+            self._link.abandon()
+            self._link = Link(self._link.settings, self.queues, self.kinds)
+            self._hub = None
+            for channel in self.channels:
+                channel.reset()
+        return self._link
+
+    # The connection
+
+    def establish_connection(self) -> Transport:
+        link = Link(read_settings(self.client), self.queues, self.kinds)
+        with link.publisher() as publisher:
+            publisher.client.metadata([])
+        self._link = link
+        return self
+
+    def verify_connection(self, connection: Transport) -> bool:
+        return self._link is not None
+
+    @property
+    def connected(self) -> bool:
+        return self._link is not None
+
+    def close_connection(self, connection: Transport) -> None:
+        if self._link is None:
+            return
+        link = self.link
+        self.unregister_from_event_loop(self, self._hub)
+        for channel in list(self.channels):
+            channel.close()
+        for declared in self.queues.values():
+            if declared.is_exclusive:
+                link.inboxes.delete(link.settings, declared.name)
+        self.queues.clear()
+        self._link = None
+        link.close()
+
+    def create_channel(self, connection: Transport) -> Channel:
+        channel = Channel(self, next(self._channel_ids))
+        self.channels.append(channel)
+        return channel
+
+    def close_channel(self, channel: Channel) -> None:
+        if channel in self.channels:
+            self.channels.remove(channel)
+
+    # Deliveries
+
+    def drain_events(self, connection: Transport, timeout: float | None = None, **_: Any) -> None:
+        """Hand one message to its consumer. Raises TimeoutError if none has arrived in time."""
+        bell = self.link.bell
+        end_s = None if timeout is None else time.monotonic() + timeout
+        while not self._deliver():
+            left_s = None if end_s is None else end_s - time.monotonic()
+            if left_s is not None and left_s <= 0:
+                raise TimeoutError
+            bell.wait(left_s)
+        if self._hub is not None:
+            bell.set()  # further messages are for the event loop
+
+    def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
+        self._hub = loop
+        loop.add_reader(self.link.bell.fileno(), self._on_bell)
+
+    def unregister_from_event_loop(self, connection: Transport, loop: Any) -> None:
+        if self._hub is not None:
+            self._hub = None
+            descriptor = self.link.bell.fileno()
+            if descriptor in loop.readers:
+                loop.remove(descriptor)
+
+    def _on_bell(self) -> None:
+        """Delivers for a short time only. The pool solo runs each task in here, and acknowledges it in the next turn of the loop."""
+        bell = self.link.bell
+        bell.wait(0)
+        end_s = time.monotonic() + TURN_S
+        may_have_more = True
+        try:
+            while may_have_more and time.monotonic() < end_s:
+                may_have_more = self._deliver()
+        finally:
+            if may_have_more:
+                bell.set()
+
+    def _deliver(self) -> bool:
+        """The channel that has had a message comes last next time."""
+        for channel in list(self.channels):
+            if channel.deliver():
+                if channel in self.channels:
+                    self.channels.remove(channel)
+                    self.channels.append(channel)
+                return True
+        return False

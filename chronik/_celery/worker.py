@@ -1,0 +1,52 @@
+"""Hooks in Celery's worker. They tell the broker when a redelivered task starts, so that a task that was only prefetched uses up no attempt."""
+
+from __future__ import annotations
+
+from typing import Any
+from weakref import WeakValueDictionary
+
+from celery import signals
+
+from chronik._celery.channel import Message
+from chronik._celery.settings import SCHEME
+
+_received: WeakValueDictionary[str, Message] = WeakValueDictionary()
+"""Redelivered messages whose tasks will run in this process, by the id of the task."""
+
+
+def install() -> None:
+    signals.worker_init.connect(_on_init)
+
+
+def _on_init(**_: Any) -> None:
+    """Mingle gives a new worker the revoked tasks of the others. Like Gossip, it runs only with brokers that it knows to broadcast."""
+    from celery.worker.consumer import Gossip, Mingle
+
+    Mingle.compatible_transports.add(SCHEME)
+    Gossip.compatible_transports.add(SCHEME)
+    signals.task_received.connect(_on_received)
+    signals.task_prerun.connect(_on_start)
+
+
+def _on_received(sender: Any, request: Any, **_: Any) -> None:
+    """A pool of processes gets a task when one of them is free. The other pools get it at once, but send `task_prerun` in this process."""
+    message = request.message
+    if not isinstance(message, Message) or message.begin is None:
+        return
+    if not sender.pool.uses_semaphore:
+        _received[request.id] = message
+        return
+    begin, execute = message.begin, request.execute_using_pool
+
+    def begin_and_execute(pool: Any, **options: Any) -> Any:
+        del request.execute_using_pool
+        begin()
+        return execute(pool, **options)
+
+    request.execute_using_pool = begin_and_execute
+
+
+def _on_start(task_id: str, **_: Any) -> None:
+    message = _received.pop(task_id, None)
+    if message is not None and message.begin is not None:
+        message.begin()

@@ -1,0 +1,23 @@
+"""Lets Celery use Chronik as its broker. Importing this module registers the URL schemes `chronik://` and, for TLS, `chroniks://`.
+
+import chronik.celery
+app = Celery("shop", broker="chronik://node1:9092")
+"""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+
+if find_spec("celery") is None:
+    raise ModuleNotFoundError("chronik.celery needs Celery; install it with: pip install 'celery>=5.5'", name="celery")
+
+from kombu.transport import TRANSPORT_ALIASES
+
+from chronik._celery import worker
+from chronik._celery.settings import SCHEME, TLS_SCHEME
+from chronik._celery.transport import Transport
+
+__all__ = ["Transport"]
+
+TRANSPORT_ALIASES[SCHEME] = TRANSPORT_ALIASES[TLS_SCHEME] = "chronik.celery:Transport"
+worker.install()

@@ -1,0 +1,1 @@
+"""A Celery application for the tests, and its workers as real processes."""

@@ -1,0 +1,84 @@
+"""The application. Its tasks write what they do into a file, which survives their worker."""
+
+import ctypes
+import json
+import os
+import signal
+import time
+
+from celery import Celery, shared_task
+from celery.exceptions import Reject
+from kombu import Queue
+from kombu.common import Broadcast
+
+import chronik.celery  # noqa: F401
+
+SETTINGS = "SHOP_SETTINGS"
+JOURNAL = "SHOP_JOURNAL"
+
+
+def make_app(settings):
+    """`broadcast` in `settings` names an exchange whose tasks go to every worker."""
+    app = Celery("shop", set_as_current=False)
+    app.conf.update(settings)
+    if "broadcast" in settings:
+        app.conf.task_queues = [Queue("celery", "celery", "celery"), Broadcast(settings["broadcast"])]
+    return app
+
+
+def note(event, name, task):
+    line = {"event": event, "name": name, "at": time.time(), "worker": task.request.hostname, "again": task.request.delivery_info["redelivered"]}
+    with open(os.environ[JOURNAL], "a") as journal:
+        journal.write(json.dumps(line) + "\n")
+
+
+@shared_task(name="add")
+def add(first, second):
+    return first + second
+
+
+@shared_task(name="total")
+def total(numbers):
+    return sum(numbers)
+
+
+@shared_task(name="work", bind=True, acks_late=True)
+def work(self, name, seconds=0, until=None):
+    """`until`: a file, for which it waits in a way that also blocks gevent."""
+    note("start", name, self)
+    time.sleep(seconds)
+    while until is not None and not os.path.exists(until):
+        ctypes.CDLL(None).usleep(50_000)
+    note("end", name, self)
+
+
+@shared_task(name="early", bind=True)
+def early(self, name):
+    note("end", name, self)
+
+
+@shared_task(name="flaky", bind=True, acks_late=True)
+def flaky(self, name, countdown):
+    note("start", name, self)
+    if not self.request.retries:
+        raise self.retry(countdown=countdown)
+    note("end", name, self)
+
+
+@shared_task(name="refuse", bind=True, acks_late=True)
+def refuse(self, name, requeue):
+    note("start", name, self)
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject("not now", requeue=requeue)
+    note("end", name, self)
+
+
+@shared_task(name="poison", bind=True, acks_late=True, reject_on_worker_lost=True)
+def poison(self, name):
+    """Kills all processes of its worker at once."""
+    note("start", name, self)
+    os.killpg(0, signal.SIGKILL)
+
+
+if SETTINGS in os.environ:
+    app = make_app(json.loads(os.environ[SETTINGS]))

@@ -1,0 +1,96 @@
+"""Starts and kills workers of the application, and reads what their tasks have done."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import suppress
+from itertools import count
+
+from chronik._packages import CHECKOUT
+from tests.integration.shop import tasks
+
+PATIENCE_S = 90
+_names = count()
+
+
+class Shop:
+    """A context manager. Each has a namespace of its own, so that tests can share a cluster."""
+
+    def __init__(self, kafka, folder, user=None, **settings):
+        self.kafka = kafka
+        self.folder = folder
+        self.namespace = f"shop{os.getpid()}-{next(_names)}"
+        urls = [url.partition("?") for url in kafka.celery_url(user).split(";")]
+        self.url = ";".join(f"{address}/{self.namespace}{mark}{query}" for address, mark, query in urls)
+        self.settings = {"broker_url": self.url, **settings}
+        self.app = tasks.make_app(self.settings)
+        self.group = f"{self.namespace}.workers"
+        self.workers = {}
+        self._journal = folder / "journal"
+        self._journal.touch()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        for name in list(self.workers):
+            self.kill(name)
+        self.app.close()
+        if kind is not None:
+            for log in sorted(self.folder.glob("*.log")):
+                print(f"--- {log.name}\n{log.read_text()[-2000:]}")
+
+    def send(self, task, *arguments, **options):
+        return self.app.send_task(task, arguments, **options)
+
+    def start(self, name, pool="solo", *flags, command="worker"):
+        variables = os.environ | {tasks.SETTINGS: json.dumps(self.settings), tasks.JOURNAL: str(self._journal), "PYTHONPATH": str(CHECKOUT)}
+        own = ["--pool", pool, "--hostname", f"{name}@shop"] if command == "worker" else []
+        with (self.folder / f"{name}.log").open("a") as log:
+            self.workers[name] = subprocess.Popen(
+                [sys.executable, "-m", "celery", "--app", tasks.__name__, command, "--loglevel", "info", *own, *flags],
+                cwd=self.folder,
+                env=variables,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def log(self, name):
+        return (self.folder / f"{name}.log").read_text()
+
+    def wait(self, condition):
+        return self.kafka.wait_for(condition, PATIENCE_S)
+
+    def wait_until_ready(self, *names):
+        self.wait(lambda: all(f"{name}@shop ready" in self.log(name) for name in names))
+
+    def kill(self, name):
+        worker = self.workers.pop(name)
+        with suppress(ProcessLookupError):
+            os.killpg(worker.pid, signal.SIGKILL)
+        worker.wait()
+
+    def stop(self, name):
+        """A warm shutdown. Returns the exit code."""
+        self.workers[name].terminate()
+        code = self.workers[name].wait(PATIENCE_S)
+        del self.workers[name]
+        return code
+
+    def notes(self, event):
+        lines = self._journal.read_text().split("\n")[:-1]
+        return [note for note in map(json.loads, lines) if note["event"] == event]
+
+    def counts(self, event):
+        return Counter(note["name"] for note in self.notes(event))
+
+    def dead_letters(self):
+        """The first argument of each."""
+        return [json.loads(record.value)[0][0] for record in self.kafka.records(f"dlq.{self.group}")]
+
+    def wait_until_done(self):
+        self.wait(lambda: self.kafka.lag(self.group) == 0)

@@ -1,0 +1,151 @@
+"""Real Celery workers with each pool: long tasks, kills, shutdowns, remote control and events."""
+
+import signal
+import time
+from collections import Counter
+from importlib.util import find_spec
+
+import pytest
+from celery import chain, chord
+
+from chronik._kafka.client import groups
+from chronik._kafka.client.client import Client, parse_servers
+from tests.integration.shop.workers import PATIENCE_S, Shop
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+POOLS = ["prefork", "threads", "solo", *(["gevent"] if find_spec("gevent") else [])]
+QUIET = ("--without-mingle", "--without-gossip", "--without-heartbeat")
+LOCK_S = 6
+
+
+@pytest.mark.chronik(settings={"group.share.record.lock.duration.ms": 1000 * LOCK_S, "group.share.min.record.lock.duration.ms": 1000})
+def test_a_long_task_runs_once_in_each_pool_although_nodes_die(kafka_cluster, tmp_path):
+    with Shop(kafka_cluster, tmp_path) as shop:
+        for pool in POOLS:
+            shop.send("work", pool, 0, str(tmp_path / "go"), queue=pool)
+            shop.start(pool, pool, "--queues", pool, "--concurrency", "1", *QUIET)
+        shop.wait(lambda: len(shop.notes("start")) == len(POOLS))
+        began_s = time.monotonic()
+        shop.start("idle", "threads", "--queues", ",".join(POOLS), *QUIET)
+        shop.wait_until_ready("idle")
+        for pool in POOLS[:2]:
+            node = kafka_cluster.kill(leader_of=(f"{shop.namespace}.{pool}", 0))
+            for queue in POOLS:
+                shop.send("early", f"{queue} without {pool}'s node", queue=queue, countdown=1)
+            shop.wait(lambda: sum(f"without {pool}'s" in name for name in shop.counts("end")) >= 2)  # noqa: B023
+            kafka_cluster.restart(node)
+        time.sleep(max(began_s + 2 * LOCK_S - time.monotonic(), 0))
+        (tmp_path / "go").touch()
+        shop.wait_until_done()
+        assert shop.counts("start") == Counter(POOLS)
+        assert len(shop.counts("end")) == 3 * len(POOLS)
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_task_that_kills_its_workers_is_a_dead_letter_and_prefetched_ones_live(kafka, tmp_path, pool):
+    with Shop(kafka, tmp_path, worker_prefetch_multiplier=10) as shop:
+        kafka.configure_group(shop.group, {"share.delivery.count.limit": 3})
+        shop.send("poison", "poison")
+        for number in range(5):
+            shop.send("work", number)
+        for attempt in range(3):
+            shop.start(f"victim{attempt}", pool, "--concurrency", "1", *QUIET)
+            assert shop.workers[f"victim{attempt}"].wait(PATIENCE_S) == -signal.SIGKILL
+        shop.start("last", pool, "--concurrency", "1", *QUIET)
+        shop.wait_until_done()
+        assert shop.dead_letters() == ["poison"]
+        assert shop.counts("start") == Counter({"poison": 3}) + Counter(range(5))
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_warm_shutdown_ends_the_running_task_and_leaves_the_prefetched_ones(kafka, tmp_path, pool):
+    with Shop(kafka, tmp_path) as shop:
+        shop.send("work", "running", 0, str(tmp_path / "go"))
+        for number in range(3):
+            shop.send("work", number)
+        shop.start("first", pool, "--concurrency", "1", *QUIET)
+        shop.wait(lambda: shop.notes("start"))
+        shop.workers["first"].terminate()
+        shop.wait(lambda: "Warm shutdown" in shop.log("first"))
+        (tmp_path / "go").touch()
+        assert shop.workers["first"].wait(PATIENCE_S) == 0
+        assert shop.counts("end")["running"] == 1
+        shop.start("second", "solo", *QUIET)
+        shop.wait_until_done()
+        assert shop.counts("start") == Counter(["running", 0, 1, 2])
+        assert "Traceback" not in shop.log("first")
+
+
+def test_canvas_delays_control_and_events_leave_nothing_behind(kafka, tmp_path):
+    (tmp_path / "results").mkdir()
+    schedule = {"tick": {"task": "early", "args": ["tick"], "schedule": 0.5}}
+    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results", broadcast="all", beat_schedule=schedule) as shop:
+        app = shop.app
+        shop.start("one", "prefork", "--concurrency", "2", "--task-events")
+        shop.start("beat", command="beat")
+        shop.wait_until_ready("one")
+        shop.wait(lambda: shop.counts("end")["tick"] >= 2)
+        shop.kill("beat")
+
+        def add(*numbers):
+            return app.signature("add", numbers)
+
+        assert chain(add(1, 2), add(10), app=app)().get(PATIENCE_S, interval=0.05) == 13
+        assert chord([add(1, 1), add(2, 2)], app=app)(app.signature("total")).get(PATIENCE_S, interval=0.05) == 6
+
+        sent_s = time.time()
+        shop.send("flaky", "flaky", 1)
+        shop.send("refuse", "requeued", True)
+        shop.send("refuse", "rejected", False)
+        far = shop.send("early", "far", countdown=86_400)
+        inspect = app.control.inspect(["one@shop"], timeout=PATIENCE_S)
+        assert inspect.ping() == {"one@shop": {"ok": "pong"}}
+        assert not any(one["request"]["id"] == far.id for one in inspect.scheduled()["one@shop"])
+        app.control.revoke("never")
+        shop.send("early", "revoked", task_id="never", countdown=1)
+        shop.wait(lambda: kafka.lag(shop.group) == 1 and {"flaky", "requeued"} <= shop.counts("end").keys())
+        assert next(note["at"] for note in shop.notes("end") if note["name"] == "flaky") >= sent_s + 1
+        assert shop.dead_letters() == ["rejected"]
+        assert not {"revoked", "far", "rejected"} & shop.counts("end").keys()
+
+        shop.start("two", "threads")
+        shop.wait_until_ready("two")
+        shop.wait(lambda: app.control.inspect(["two@shop"], timeout=PATIENCE_S).ping())
+        assert "mingle: searching for neighbors" in shop.log("two")
+        shop.send("early", "everywhere", exchange="all", routing_key="any")
+        shop.wait(lambda: {note["worker"] for note in shop.notes("end") if note["name"] == "everywhere"} == {"one@shop", "two@shop"})
+        assert shop.stop("two") == 0
+        assert _first_success(shop, lambda: shop.send("add", 20, 22))["result"] == "42"
+        assert shop.stop("one") == 0
+
+    with Client(parse_servers(kafka.bootstrap_servers)) as client:
+        names = {one.name.replace(shop.namespace, "") for one in client.metadata().topics if not one.is_internal}
+        assert names == {".celery", "._messages", "._bindings", "dlq..workers"}
+        assert [(row["group"], row["state"]) for row in groups.all_groups(client)[0]] == [(shop.group, "Empty")]
+
+
+def _first_success(shop, send):
+    found = []
+    with shop.app.connection() as connection:
+        receiver = shop.app.events.Receiver(connection, {"task-succeeded": found.append})
+        with receiver.consumer_context(wakeup=False) as (listening, _, _):
+            sent = send()
+            while not any(event["uuid"] == sent.id for event in found):
+                listening.drain_events(timeout=PATIENCE_S)
+    return next(event for event in found if event["uuid"] == sent.id)
+
+
+@pytest.mark.chronik(users={"web": "secret", "worker": "secret"}, acls=True, tls=True)
+def test_rpc_results_over_tls_with_the_acls_of_the_guide(kafka, tmp_path):
+    with Shop(kafka, tmp_path, "worker", result_backend="rpc://") as shop:
+        for user in ("web", "worker"):
+            kafka.allow(user, "Create", "Write", "Read", topic=f"{shop.namespace}.", prefix=True)
+        kafka.allow("worker", "alter_configs", topic=f"{shop.namespace}.", prefix=True)
+        kafka.allow("worker", "Create", "Describe", topic=f"dlq.{shop.group}")
+        kafka.allow("worker", "Read", "alter_configs", group=shop.group)
+        shop.start("one", "threads")
+        results = [shop.send("add", number, 1) for number in range(50)]
+        shop.wait(results[0].ready)
+        assert [one.get(PATIENCE_S) for one in results] == list(range(1, 51))
+        assert shop.stop("one") == 0
+        assert "AUTHORIZATION" not in shop.log("one")
