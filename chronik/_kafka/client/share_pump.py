@@ -173,6 +173,8 @@ class SharePump:
             link.session = None
 
     def _fail(self, link: _Link, error: Exception) -> None:
+        if link.session is not None:
+            self._log.info("The connection to a leader of group %s is lost: %s", self._group, error)
         self._report(error)
         self._disconnect(link)
         link.lane.rest(RETRY_S)
@@ -292,6 +294,7 @@ class SharePump:
             first_s = now_s
         self._troubled_s = first_s, now_s
         if is_temporary(error) and now_s - first_s < QUIET_S:
+            self._log.debug("%s", error)
             return
         self._warn_at_s = {text: at_s for text, at_s in self._warn_at_s.items() if at_s > now_s}
         if str(error) not in self._warn_at_s:
