@@ -130,6 +130,7 @@ class _Entrance:
             "caller": {"user": caller.user or "operator", "host": _host(request), "unlimited": caller.operator},
             "logged_in": logged_in is not None,
             "read_only": self._gate.config.console == "read-only",
+            "sql": self._gate.config.sql,
             "registry": bool(self._gate.config.registry_port),
             "public_status": await self._gate.is_public(READ),
         }

@@ -329,6 +329,12 @@ class AdminConfig:
     authentication: bool = key(Kind.BOOL, True, "false: everyone who reaches the admin port may change the cluster, without a token.")
     trust_loopback: bool = key(Kind.BOOL, False, "true: programs and proxies on this machine need no token, even with a token or logins.")
     console: str = key(Kind.TEXT, "on", "The web console at /console/.", choices=("on", "read-only", "off"))
+    sql: str = key(
+        Kind.TEXT,
+        "sandboxed",
+        "Queries in the console. `local`: on a system without a sandbox, an operator on this machine may run them anyway.",
+        choices=("sandboxed", "local", "off"),
+    )
     logins: bool = key(
         Kind.BOOL,
         True,

@@ -211,6 +211,9 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
             if plan.workers > 1
             else []
         ),
+        "[admin]",
+        'sql = "local"',
+        "",
         "[remote]",
         f"url = {json.dumps(system.file_url(plan.directory.parent / 'bucket'), ensure_ascii=False)}",
         "",

@@ -78,6 +78,10 @@ def _run(arguments: Sequence[str]) -> int:
 
         logs.configure("warn")
         return process.run()
+    if list(arguments) == ["console-query"]:
+        from gateway.console.sql import child
+
+        return child.run()
     if list(arguments) == ["start", "--as-worker"]:
         from cli.config.handover import from_variables
         from cli.start import run_resolved

@@ -14,7 +14,8 @@ from admin_api.answers import error
 from chronik._kafka.client.connection import UnsupportedApiError
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
 from chronik._kafka.records.reader import RecordError
-from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, topics
+from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, sql, topics
+from gateway.console.sql.running import Queries
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError
 
@@ -30,7 +31,8 @@ _EXPECTED = (Refused, RefusedError, UnreachableError, UnsupportedApiError, Regis
 def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     app = FastAPI(openapi_url=None, redirect_slashes=False)
     app.state.node, app.state.registry = node, registry
-    for module in (cluster, brokers, topics, records, producing, groups, schemas, access, backups):
+    app.state.queries = Queries()
+    for module in (cluster, brokers, topics, records, producing, groups, schemas, access, backups, sql):
         app.include_router(module.routes, prefix="/console/api")
     app.mount("/console", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
     for kind in (*_EXPECTED, HTTPException, RequestValidationError, Exception):

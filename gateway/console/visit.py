@@ -26,13 +26,14 @@ Long = Annotated[int, Field(ge=0, lt=1 << 63)]
 
 
 class Terms(msgspec.Struct, frozen=True):
-    """From the node. `public_status`: its admin API shows the state of the cluster to everybody."""
+    """From the node. `public_status`: its admin API shows the state of the cluster to everybody. `sql`: `admin.sql`."""
 
     caller: Caller
     logged_in: bool
     read_only: bool
     registry: bool
     public_status: bool
+    sql: str = "off"
 
 
 class Visit:

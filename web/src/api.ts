@@ -29,11 +29,17 @@ export function asApiError(error: unknown): ApiError {
 export const apiUrl = (path: string, query: Query = {}) => withQuery(`api/${path}`, query);
 
 /** GET, or POST with a body. */
-export async function request<T>(url: string, body?: object): Promise<T> {
+export const request = async <T>(url: string, body?: object) => contentOf<T>(url, await send(url, body));
+
+export function send(url: string, body?: object, signal?: AbortSignal): Promise<Response> {
   const options = body && { method: "POST", headers: { "Content-Type": "application/json", "Chronik-Console": "1" }, body: JSON.stringify(body) };
-  const response = await fetch(url, options).catch(() => {
+  return fetch(url, { ...options, signal }).catch(() => {
     throw new ApiError(0, "This node does not respond", "Start it, or open the console of another node");
   });
+}
+
+/** Throws the error that a response describes. */
+export async function contentOf<T>(url: string, response: Response): Promise<T> {
   if (!response.headers.get("Content-Type")?.includes("json"))
     throw new ApiError(response.status, `Unexpected response with status ${response.status}`);
   const content = parseExact(await response.text());

@@ -3,6 +3,7 @@ import "./styles/theme.css";
 import "./styles/layout.css";
 import "./styles/controls.css";
 import "./styles/data.css";
+import "./styles/sql.css";
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { CHANGED, LOGGED_OUT, useApi } from "./api";
@@ -23,6 +24,7 @@ import { Overview } from "./views/overview";
 import { Raft } from "./views/raft";
 import { Requests } from "./views/requests";
 import { Schemas } from "./views/schemas";
+import { Sql } from "./views/sql";
 import { Subject } from "./views/subject";
 import { Topic } from "./views/topic";
 import { Topics } from "./views/topics";
@@ -38,6 +40,8 @@ function View() {
       return name ? <Group key={name} group={name} /> : <Groups />;
     case "schemas":
       return name ? <Subject key={name} subject={name} /> : <Schemas />;
+    case "sql":
+      return <Sql />;
     case "mirrors":
       return <Mirrors />;
     case "bucket":

@@ -186,6 +186,7 @@ def test_the_written_configuration_is_complete(options):
     assert [seed.node_id for seed in node.seeds] == [1, 2, 3]
     assert node.data_dir == options.data_dir / "node-2" / "data"
     assert node.remote.url == f"file://{options.data_dir}/bucket"
+    assert node.admin.sql == "local"
     assert node_config(load({}, node_environment({"CHRONIK_REMOTE_URL": "file:///other"}), plans[1].config_path)).remote.url == "file:///other"
     assert (node.kafka["default.replication.factor"], node.kafka["num.partitions"]) == ("3", "6")
     write_config(plans[0], plans, {"default.replication.factor": "1"})

@@ -8,7 +8,14 @@ export const COLOURS = ["#6e6ee6", "#12a594", "#e8930c", "#e5488a", "#2f9bf0", "
 const AXIS = { stroke: "#80889b", font: "11px Inter, sans-serif", ticks: { show: false }, grid: { stroke: "#80889b26", width: 1 } };
 const HEIGHT = 170;
 
-type Props = { title: string; times: number[]; lines: Record<string, (number | null)[]>; format: (value?: number | null) => string };
+/** `anyRange`: the values may be negative or small, and the times may span more than an hour. */
+type Props = {
+  title: string;
+  times: number[];
+  lines: Record<string, (number | null)[]>;
+  format: (value?: number | null) => string;
+  anyRange?: boolean;
+};
 
 const clock = (seconds: number, exact: boolean) => new Date(1000 * seconds).toTimeString().slice(0, exact ? 8 : 5);
 
@@ -17,7 +24,7 @@ export function Swatch({ index }: { index: number }) {
 }
 
 /** The legend has the values under the pointer, or the newest. */
-export function Chart({ title, times, lines, format }: Props) {
+export function Chart({ title, times, lines, format, anyRange }: Props) {
   const place = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [pointed, setPointed] = useState<number | null>(null);
@@ -31,15 +38,15 @@ export function Chart({ title, times, lines, format }: Props) {
       height: HEIGHT,
       legend: { show: false },
       cursor: { y: false, drag: { x: false } },
-      scales: { y: { range: (_plot, _low, high) => [0, Math.max(4, 1.15 * high)] } },
+      scales: anyRange ? {} : { y: { range: (_plot, _low, high) => [0, Math.max(4, 1.15 * high)] } },
       series: [{}, ...COLOURS.slice(0, series).map((colour) => ({ stroke: colour, fill: `${colour}18`, width: 2, points: { size: 4 } }))],
       axes: [
         {
           ...AXIS,
-          size: 28,
+          size: anyRange ? 44 : 28,
           space: 80,
           grid: { show: false },
-          values: (_plot, ticks, _axis, _space, step) => ticks.map((tick) => clock(tick, step < 60)),
+          ...(anyRange ? {} : { values: (_plot, ticks, _axis, _space, step) => ticks.map((tick) => clock(tick, step < 60)) }),
         },
         { ...AXIS, size: 70, values: (_plot, ticks) => ticks.map((tick) => format(tick)) },
       ],
@@ -66,7 +73,7 @@ export function Chart({ title, times, lines, format }: Props) {
   return (
     <Card title={title} actions={legend}>
       {series ? (
-        <div class="chart" ref={place} role="img" aria-label={`${title} over the last hour`} />
+        <div class="chart" ref={place} role="img" aria-label={anyRange ? title : `${title} over the last hour`} />
       ) : (
         <Empty title="No samples yet">Nodes take one every 10 seconds.</Empty>
       )}

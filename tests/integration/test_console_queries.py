@@ -1,0 +1,75 @@
+"""The limits of a query and the guards of DuckDB itself, with real processes but without a cluster."""
+
+import socket
+import threading
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from msgspec import Raw, msgpack
+
+from chronik._sql import extra
+from gateway.console.sql.messages import Call, Failure, Limits, Order
+from gateway.console.sql.running import RUNNING_MAX, WAITING_MAX, Queries, Query
+from gateway.console.sql.sources import answer_call
+from gateway.node import Refused
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.skipif(extra.missing() is not None, reason="needs the extra sql")]
+NO_TOPICS = SimpleNamespace(topics=list, close=None)
+
+
+def outcome(text, sandboxed=True, **limits):
+    return Query(Order(text, "UTC", Limits(**limits), sandboxed), lambda: nullcontext(NO_TOPICS)).run()
+
+
+def test_without_the_sandbox_duckdb_still_reads_and_writes_no_file_and_opens_no_connection(tmp_path):
+    (tmp_path / "keys.txt").write_text("secret")
+    assert "can read only topics" in outcome(f"from read_text('{tmp_path}/keys.txt')", sandboxed=False).message
+    assert "exactly one SELECT" in outcome(f"select 1; copy (select 1) to '{tmp_path}/new.csv'", sandboxed=False).message
+    assert [path.name for path in tmp_path.iterdir()] == ["keys.txt"]
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        assert isinstance(outcome(f"from read_csv('http://127.0.0.1:{server.getsockname()[1]}/a.csv')", sandboxed=False), Failure)
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+def test_a_query_ends_at_its_limit_of_time():
+    assert outcome("select count(*) from range(1e15::bigint) where range % 7 = 9", seconds=1).message == "the query was stopped after 1 seconds"
+
+
+@pytest.mark.parametrize(
+    "text", ["select len(repeat('x', 3_000_000_000))", "select count(distinct range) from range(1e9::bigint)"], ids=["text", "table"]
+)
+def test_a_query_ends_at_its_limit_of_memory(text):
+    assert "more than its 300 MB of memory" in outcome(text, memory_bytes=300_000_000).message
+
+
+def test_a_result_that_is_cut_says_so():
+    whole = outcome("select range as a, range as a from range(3) order by 1 desc", rows=3)
+    assert ([one.name for one in whole.columns], whole.rows, whole.cut) == (["a", "a_1"], [["2", "2"], ["1", "1"], ["0", "0"]], "")
+    large = outcome("select repeat('x', 400_000) from range(5)", result_bytes=1_000_000)
+    assert (len(large.rows), large.cut) == (2, "the result has more than 1 MB; these are its first 2 rows")
+
+
+@pytest.mark.parametrize(("method", "arguments"), [("close", []), ("__class__", []), ("describe", [7]), ("topics", ["more"])])
+def test_the_process_can_call_only_the_methods_of_a_source(method, arguments):
+    with pytest.raises(msgspec.DecodeError):
+        answer_call(NO_TOPICS, Call(method, Raw(msgpack.encode(arguments))))
+
+
+def test_further_queries_wait_and_then_are_refused():
+    queries, started, release = Queries(), threading.Semaphore(0), threading.Event()
+    held = SimpleNamespace(run=lambda: started.release() or release.wait())
+    futures = [queries.submit(held) for _ in range(RUNNING_MAX + WAITING_MAX)]
+    try:
+        assert all(started.acquire(timeout=60) for _ in range(RUNNING_MAX))
+        assert sum(one.running() for one in futures) == RUNNING_MAX
+        with pytest.raises(Refused, match="more wait"):
+            queries.submit(held)
+        assert futures.pop().cancel()
+        futures.append(queries.submit(held))
+    finally:
+        release.set()
+    assert all(one.result(60) for one in futures)
