@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec import Raw, msgpack
 
+from chronik._kafka.records.reader import Record
 from chronik._sql import extra
 from gateway.console.sql.messages import Call, Failure, Limits, Order
 from gateway.console.sql.running import RUNNING_MAX, WAITING_MAX, Queries, Query
@@ -33,6 +34,20 @@ def test_without_the_sandbox_duckdb_still_reads_and_writes_no_file_and_opens_no_
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
+
+
+def test_a_rare_field_is_found_when_all_records_are_sampled():
+    from tests.memory_source import MemorySource  # needs the extra
+
+    source = MemorySource()
+    for batch in range(200):
+        source.append("events", [Record(0, 0, None, b'{"rare": 7}' if (batch, row) == (77, 77) else b'{"a": 1}', ()) for row in range(100)])
+
+    def rare(sample_all):
+        return Query(Order("select sum(rare) from events", "UTC", Limits(), True, sample_all), lambda: nullcontext(source)).run()
+
+    assert "tick Sample all records" in rare(False).message
+    assert rare(True).rows == [["7"]]
 
 
 def test_a_query_ends_at_its_limit_of_time():

@@ -32,6 +32,7 @@ QUERY_CHARACTERS_MAX = 100_000
 class Wanted(BaseModel):
     query: str = Field(max_length=QUERY_CHARACTERS_MAX)
     time_zone: str = Field("UTC", max_length=100)
+    sample_all: bool = False
 
 
 def obstacle(terms: Terms, sandboxed: bool) -> Failure | None:
@@ -58,7 +59,7 @@ def run(visit: Reading, wanted: Wanted, request: Request) -> Response:
     refusal = obstacle(visit.terms, sandboxed)
     if refusal is not None:
         raise Refused("forbidden", refusal.message, refusal.hint)
-    query = Query(Order(wanted.query, wanted.time_zone, Limits(), sandboxed), partial(_source_of, visit))
+    query = Query(Order(wanted.query, wanted.time_zone, Limits(), sandboxed, wanted.sample_all), partial(_source_of, visit))
     unbuffered = {"X-Accel-Buffering": "no"}  # nginx would hold the progress back
     return StreamingResponse(_lines(request.app.state.queries, query), headers=unbuffered, media_type="application/x-ndjson")
 

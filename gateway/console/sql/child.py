@@ -27,6 +27,7 @@ from chronik import _processes as processes
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
 from chronik._sql.source import Source
+from chronik._sql.window import Window
 from gateway.console.sql import sandbox
 from gateway.console.sql.messages import Column, Failure, Limits, Link, Order, Progress, Result, out_of_memory
 from gateway.console.sql.sources import RemoteSource
@@ -66,12 +67,13 @@ def _failure(text: str, limits: Limits) -> Failure:
         return out_of_memory(limits)
     if text.startswith("Permission Error"):
         return Failure("a query in the console can read only topics, and no files, addresses or extensions", "use kraft-ctl sql for those")
-    return Failure(text[:FAILURE_CHARACTERS_MAX])
+    return Failure(text.replace("--sample all, or sample=None", "tick Sample all records")[:FAILURE_CHARACTERS_MAX])
 
 
 def _engine(link: Link, order: Order) -> Engine:
     config = {"threads": 1, "memory_limit": f"{order.limits.memory_bytes // 2}B", "temp_directory": ""}
-    engine = Engine(cast(Source, RemoteSource(link)), config=config)
+    window = Window(sample=None) if order.sample_all else Window()
+    engine = Engine(cast(Source, RemoteSource(link)), window, config)
     try:
         engine.connection.execute("SET TimeZone = ?", [order.time_zone])
     except duckdb.Error:

@@ -23,12 +23,13 @@ class Limits(Struct, frozen=True):
 
 
 class Order(Struct, frozen=True):
-    """The first message to the process. `sandboxed`: it must not run the query unless it is confined."""
+    """The first message to the process. `sandboxed`: it must not run the query unless it is confined. `sample_all`: see `Window`."""
 
     query: str
     time_zone: str
     limits: Limits
     sandboxed: bool
+    sample_all: bool = False
 
 
 class Call(Struct, tag="call"):

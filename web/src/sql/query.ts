@@ -24,9 +24,9 @@ async function* linesOf(response: Response): AsyncGenerator<Line> {
   }
 }
 
-async function execute(query: string, signal: AbortSignal, report: (progress: Progress) => void): Promise<Result> {
+async function execute(wanted: object, signal: AbortSignal, report: (progress: Progress) => void): Promise<Result> {
   const url = apiUrl("sql");
-  const response = await send(url, { query, time_zone: Intl.DateTimeFormat().resolvedOptions().timeZone }, signal);
+  const response = await send(url, { ...wanted, time_zone: Intl.DateTimeFormat().resolvedOptions().timeZone }, signal);
   if (!response.ok) await contentOf(url, response);
   for await (const line of linesOf(response)) {
     if (line.type === "result") return line;
@@ -41,14 +41,14 @@ export function useQuery() {
   const [state, setState] = useState<State>({});
   const current = useRef<AbortController | null>(null);
   useEffect(() => () => current.current?.abort(), []);
-  async function run(query: string) {
+  async function run(query: string, sample_all = false) {
     current.current?.abort();
     current.current = new AbortController();
     const { signal } = current.current;
     const update = (next: State) => signal.aborted || setState(next);
     update({ running: true });
     try {
-      update({ result: await execute(query, signal, (progress) => update({ running: true, progress })) });
+      update({ result: await execute({ query, sample_all }, signal, (progress) => update({ running: true, progress })) });
     } catch (error) {
       update({ error: asApiError(error) });
     }

@@ -47,7 +47,7 @@ function progressText(progress?: Progress): string {
 
 /** The URL holds the query, but only the user starts it: a link may come from anybody. */
 function Workbench({ limits }: { limits: Limits }) {
-  const linked = useRoute().query.query ?? "";
+  const { query: linked = "", sample } = useRoute().query;
   const editor = useRef<HTMLTextAreaElement>(null);
   const [shared, setShared] = useState("");
   const { running, progress, result, error, stopped, run, stop } = useQuery();
@@ -63,7 +63,7 @@ function Workbench({ limits }: { limits: Limits }) {
   }
   function submit(event: Event) {
     event.preventDefault();
-    if (!running && editor.current?.reportValidity()) run(remember());
+    if (!running && editor.current?.reportValidity()) run(remember(), sample === "all");
   }
   function share() {
     remember();
@@ -105,6 +105,10 @@ function Workbench({ limits }: { limits: Limits }) {
                 <Link />
                 Link
               </button>
+              <label class="row" title="Finds rare fields of plain JSON, but reads the topics twice">
+                <input type="checkbox" checked={sample === "all"} onChange={() => setQuery({ sample: sample === "all" ? "" : "all" })} />
+                Sample all records
+              </label>
               <small class="muted aside">
                 One SELECT, with at most {millis(1000 * limits.seconds)}, {bytes(limits.memory_bytes)} and {count(limits.rows)} rows
               </small>
