@@ -1,6 +1,7 @@
 """The sandbox of queries, without DuckDB: a confined Python process tries what a flaw in DuckDB could try, on things that the test has made."""
 
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -85,4 +86,4 @@ def test_without_a_sandbox_only_a_local_operator_may_query_and_only_if_the_node_
 
 def test_without_the_extra_the_page_names_the_command(monkeypatch):
     monkeypatch.setattr("chronik._sql.extra.find_spec", lambda _: None)
-    assert "install 'duckdb>=" in obstacle(terms("sandboxed"), sandboxed=True).hint
+    assert re.search("pip install .*'duckdb>=", obstacle(terms("sandboxed"), sandboxed=True).hint)
