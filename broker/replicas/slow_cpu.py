@@ -114,12 +114,12 @@ class SlowCpu:
         self._winners = result.winners or {node: result.shares.get(node) or share for node, share in self._winners.items()}
 
     async def _send_clients_away(self, moved: Collection[GroupId]) -> None:
-        """Wait until the transfers are over. Then give producers time to get the errors that name the new leaders."""
+        """Wait until the first transfer is over; the others end at about the same time. Then let producers get the errors that send them away."""
         if not moved:
             return
         groups = self._driver.groups
         end_ms = self._clock.now_ms() + SHED_MS
-        while self._clock.now_ms() < end_ms and any(groups[one].serving for one in moved if one in groups):  # noqa: ASYNC110 - once per hand-over
+        while self._clock.now_ms() < end_ms and all(one in groups and groups[one].serving for one in moved):  # noqa: ASYNC110 - once per hand-over
             await asyncio.sleep(POLL_S)
         self._memory.set_starved(False)
         await asyncio.sleep(SHED_MS / 1000)
