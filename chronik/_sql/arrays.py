@@ -165,11 +165,11 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
     if column == pa.float32() or types.is_decimal(column):
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
     kind = _python_type(column)
-    if set(map(type, values)) <= {kind, _NONE}:
+    if column == pa.string() or set(map(type, values)) <= {kind, _NONE}:  # Arrow takes no other JSON value for a string
         try:
             return pa.array(values, column), {}
         except _ARROW_ERRORS:
-            pass  # an integer is too large
+            pass  # that, or an integer is too large
     if kind is int:
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
     return _one_by_one(values, column, lambda one: one if type(one) is kind else None)
@@ -229,11 +229,15 @@ def _cast(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> pa.Ar
         if is_narrowed and not cast.cast(own).equals(array):  # Arrow's safe cast rounds here
             raise ValueError("rounded")
         return cast
-    numbers = pa.array(values, pa.int32() if own.bit_width == 32 else pa.int64())
-    allowed = _range_of(own)
+    return times_of(pa.array(values, pa.int32() if own.bit_width == 32 else pa.int64()), own).cast(column)
+
+
+def times_of(numbers: pa.Array, kind: pa.DataType) -> pa.Array:
+    """Raises ValueError if one is no valid date or time."""
+    allowed = _range_of(kind)
     if any(one is not None and one not in allowed for one in pc.min_max(numbers).as_py().values()):
         raise ValueError("out of range")
-    return numbers.cast(own).cast(column)
+    return numbers.cast(kind)
 
 
 def _range_of(kind: pa.DataType) -> range:

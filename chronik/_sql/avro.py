@@ -37,9 +37,21 @@ _TIMES = {
 }
 
 
+class Flat(NamedTuple):
+    """A type that `flat_avro` can read. `kind`: a primitive type, or enum. `null_branch`: 0 or 1, if it is in a union with null."""
+
+    kind: str
+    symbols: tuple[str, ...] = ()
+    null_branch: int | None = None
+
+
 class Compiled(NamedTuple):
+    """`flat_fields`: of a record whose fields are all flat."""
+
     type: pa.DataType
     read: Read
+    flat: Flat | None = None
+    flat_fields: dict[str, Flat] | None = None
 
 
 class AvroSchema:
@@ -50,7 +62,7 @@ class AvroSchema:
         try:
             for other in references:
                 compiler.compile(other, "", ())
-            self.type, self._read = compiler.compile(document, "", ())
+            self.type, self._read, _, self.flat = compiler.compile(document, "", ())
         except (LookupError, TypeError, AttributeError, RecursionError) as error:
             raise ValueError(f"it is not an Avro schema ({error!r})") from None
         self._is_bytes = document in ("bytes", {"type": "bytes"})
@@ -86,7 +98,7 @@ class _Compiler:
         if isinstance(schema, list):
             return self._union(schema, namespace, around)
         if isinstance(schema, str):
-            return _PRIMITIVES[schema] if schema in _PRIMITIVES else self._use(self._full_name(schema, namespace, around), around)
+            return _primitive(schema) if schema in _PRIMITIVES else self._use(self._full_name(schema, namespace, around), around)
         kind = schema["type"]
         if kind in _NAMED:
             return self._define(schema, namespace, around)
@@ -97,9 +109,9 @@ class _Compiler:
             item = self.compile(schema["values"], namespace, around)
             return Compiled(pa.map_(pa.string(), item.type), _map_reader(item.read))
         if kind == "bytes":
-            return _maybe_decimal(schema, _PRIMITIVES["bytes"])
+            return _maybe_decimal(schema, _primitive("bytes"))
         plain = self.compile(kind, namespace, around)
-        return Compiled(_TIMES.get((str(kind), str(schema.get("logicalType"))), plain.type), plain.read)
+        return plain._replace(type=_TIMES.get((str(kind), str(schema.get("logicalType"))), plain.type))
 
     def _count(self, types: int) -> None:
         self._types += types
@@ -122,12 +134,14 @@ class _Compiler:
             name = f"{schema.get('namespace', namespace) or ''}.{name}".lstrip(".")
         before = self._types
         if schema["type"] == "enum":
-            compiled = Compiled(pa.string(), _enum_reader(list(schema["symbols"])))
+            compiled = Compiled(pa.string(), _enum_reader(list(schema["symbols"])), Flat("enum", tuple(schema["symbols"])))
         elif schema["type"] == "fixed":
             compiled = _maybe_decimal(schema, Compiled(pa.binary(), _fixed_reader(int(schema["size"]))))
         else:
             fields = {one["name"]: self.compile(one["type"], name.rpartition(".")[0], (*around, name)) for one in schema["fields"]}
-            compiled = Compiled(pa.struct({name: one.type for name, one in fields.items()}), _record_reader(fields))
+            flat = {name: one.flat for name, one in fields.items() if one.flat is not None}
+            kind = pa.struct({name: one.type for name, one in fields.items()})
+            compiled = Compiled(kind, _record_reader(fields), flat_fields=flat if len(flat) == len(fields) else None)
         self._named[name] = _as_json(compiled.read) if len(around) > DEPTH_MAX else compiled
         self._sizes[name] = self._types - before
         return self._named[name]
@@ -136,10 +150,17 @@ class _Compiler:
         branches = [self.compile(one, namespace, around) for one in schemas]
         filled = {index: one for index, one in enumerate(branches) if one.type != NULL}
         if len(filled) <= 1:
-            return Compiled(next((one.type for one in filled.values()), NULL), _union_reader([one.read for one in branches]))
+            index, only = next(iter(filled.items()), (0, _primitive("null")))
+            is_flat = len(branches) == 2 and only.flat is not None and only.flat.null_branch is None
+            flat = only.flat._replace(null_branch=1 - index) if only.flat and is_flat else None
+            return Compiled(only.type, _union_reader([one.read for one in branches]), flat)
         names = _branch_names({index: schemas[index] for index in filled})
         reads = [_in_field(names[index], one.read) if index in filled else one.read for index, one in enumerate(branches)]
         return Compiled(pa.struct({names[index]: one.type for index, one in filled.items()}), _union_reader(reads))
+
+
+def _primitive(kind: str) -> Compiled:
+    return _PRIMITIVES[kind]._replace(flat=None if kind == "null" else Flat(kind))
 
 
 def _branch_names(schemas: dict[int, Any]) -> dict[int, str]:

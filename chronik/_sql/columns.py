@@ -10,7 +10,9 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from chronik._sql import flat_avro
 from chronik._sql.arrays import Problems, convert, only_objects, own_type, unknown_fields
 from chronik._sql.decoding import Group, Part, decode, split_by_schema
 from chronik._sql.inference import Form
@@ -80,6 +82,9 @@ class Columns:
         return _in_order(parts, _order(groups, len(records)), form.type)
 
     def _of_fields(self, records: Records, fields: Mapping[str, pa.Field], is_complete: bool, problems: Problems) -> Arrays:
+        flat = flat_avro.maybe_read(records, self._writers, {field.name: field.type for field in fields.values()}, is_complete)
+        if flat is not None:
+            return {name: flat[field.name] for name, field in fields.items()}
         sources = {field.name for field in fields.values()}
         groups = self._groups(records, "value", None if is_complete else sources, problems)
         parts: dict[str, list[pa.Array]] = {name: [] for name in fields}
@@ -142,11 +147,13 @@ def _as_it_is(datas: list[bytes | None], column: pa.DataType, problems: Problems
     return pa.array(texts, column)
 
 
-def _timestamps(times_ms: list[int], problems: Problems) -> pa.Array:
-    if min(times_ms) >= 0 and max(times_ms) <= TIME_MS_MAX:
-        return pa.array(times_ms, pa.int64()).cast(TIMESTAMP_MS)
-    problems |= {index: f": {one} is not a time in ms" for index, one in enumerate(times_ms) if not NO_TIMESTAMP <= one <= TIME_MS_MAX}
-    return pa.array([one if 0 <= one <= TIME_MS_MAX else None for one in times_ms], pa.int64()).cast(TIMESTAMP_MS)
+def _timestamps(times_ms: pa.Array, problems: Problems) -> pa.Array:
+    are_valid = pc.and_(pc.greater_equal(times_ms, 0), pc.less_equal(times_ms, TIME_MS_MAX))
+    if not are_valid.false_count:
+        return times_ms.cast(TIMESTAMP_MS)
+    numbers = times_ms.to_pylist()
+    problems |= {index: f": {one} is not a time in ms" for index, one in enumerate(numbers) if not NO_TIMESTAMP <= one <= TIME_MS_MAX}
+    return pc.if_else(are_valid, times_ms, None).cast(TIMESTAMP_MS)
 
 
 def _errors(problems: Mapping[str, Problems]) -> dict[int, str]:
@@ -160,11 +167,11 @@ def _errors(problems: Mapping[str, Problems]) -> dict[int, str]:
 def _plain(name: str, records: Records, errors: Mapping[int, str]) -> pa.Array:
     """A column in which every value fits."""
     if name == "_partition":
-        return pa.array(records.partitions, pa.int32())
+        return records.partitions
     if name == "_offset":
-        return pa.array(records.offsets, pa.int64())
+        return records.offsets
     if name == "_tombstone":
-        return pa.array([value is None for value in records.values], pa.bool_())
+        return records.are_tombstones
     if name == "_headers":
         return _headers(records.headers)
     if not errors:

@@ -9,7 +9,7 @@ from time import monotonic
 
 from chronik._sql.errors import SqlError
 from chronik._sql.link import Link
-from chronik._sql.records import BatchError, Records, split_batches
+from chronik._sql.records import BatchError, Chunk, Records, split_batches
 from chronik._sql.source import Piece, Topic
 from chronik._sql.window import Window
 
@@ -31,23 +31,26 @@ Seek = Callable[[int, range], range]
 
 def read(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | None = None, counted: bool = False) -> Iterator[Records]:
     """Yield the records of `spans`, each partition in its order. No chunk is empty. `counted`: as progress of the query."""
-    chunk = Records()
+    try:
+        yield from filter(None, map(Chunk.unpack, _chunks(link, _pieces(link, topic, spans, seek, counted))))
+    except BatchError as error:
+        raise SqlError("failed", f"{topic.name}: {error}") from None
+
+
+def _chunks(link: Link, pieces: Iterator[tuple[Piece, range]]) -> Iterator[Chunk]:
+    chunk = Chunk()
     records_max = FIRST_CHUNK_RECORDS
-    for piece, span in _pieces(link, topic, spans, seek, counted):
-        try:
-            for batch in split_batches(piece.batches):
-                if int.from_bytes(batch[:8]) >= span.stop:
-                    break
-                chunk.add(piece.partition, batch, span.start, span.stop)
-                if len(chunk.offsets) >= records_max or chunk.size_bytes >= CHUNK_BYTES_MAX:
-                    link.check_not_stopped()
-                    if chunk:
-                        yield chunk
-                    chunk = Records()
-                    records_max = min(4 * records_max, CHUNK_RECORDS_MAX)
-        except BatchError as error:
-            raise SqlError("failed", f"{topic.name}-{piece.partition}: {error}") from None
-    if chunk:
+    for piece, span in pieces:
+        for batch in split_batches(piece.batches):
+            if int.from_bytes(batch[:8]) >= span.stop:
+                break
+            chunk.add(piece.partition, batch, span.start, span.stop)
+            if chunk.count >= records_max or chunk.size_bytes >= CHUNK_BYTES_MAX:
+                link.check_not_stopped()
+                yield chunk
+                chunk = Chunk()
+                records_max = min(4 * records_max, CHUNK_RECORDS_MAX)
+    if chunk.count:
         yield chunk
 
 
@@ -136,7 +139,7 @@ def _backwards(link: Link, topic: Topic, partition: int, span: range, count: int
     while span:
         found: list[tuple[int, int, int]] = []
         for chunk in read(link, topic, {partition: span[-step:]}):
-            found += zip(chunk.timestamps, chunk.partitions, chunk.offsets, strict=True)
+            found += zip(chunk.timestamps.to_pylist(), chunk.partitions.to_pylist(), chunk.offsets.to_pylist(), strict=True)
         yield from reversed(found)
         span = span[:-step]
         step = min(4 * step, step_max)

@@ -1,156 +1,189 @@
-"""Unpacks record batches into one list for each part of a record. Source: Kafka's DefaultRecord (KIP-98, KIP-82).
+"""Unpacks record batches into columns. Source: Kafka's DefaultRecord (KIP-98, KIP-82).
 
-`chronik._kafka.records.reader` is the plain form of this loop, and several times slower. A property compares the two.
+Python only finds where each record begins. Arrow then reads each field of all records at once, and keys and values are cut out when they are used.
+`chronik._kafka.records.reader` is the plain form of this; a property compares the two.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from array import array
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
-from itertools import compress
+from functools import cached_property
+from itertools import accumulate
+from typing import NamedTuple
 
 import crc32c
+import pyarrow as pa
+import pyarrow.compute as pc
 
+from chronik._kafka.protocol.primitives import Buffer
 from chronik._kafka.records.batch import CODEC_MASK, CRC_START, HEADER, HEADER_BYTES, LOG_APPEND_TIME_BIT, LOG_OVERHEAD_BYTES, MAGIC
 from chronik._kafka.records.compression import CompressionError, decompress
 from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
-from chronik._kafka.records.record_scan import unsigned
+from chronik._kafka.records.record_scan import record_positions, unsigned
+from chronik._sql.cursors import ONE, ZERO, Cursors
 
 Headers = tuple[tuple[str, bytes | None], ...]
+_DAMAGE = (ValueError, IndexError, OverflowError, CompressionError)
+"""Arrow's errors for an index or a sum that is too large are among these."""
 
 
 class BatchError(ValueError):
     """A batch is damaged, or has a format from before Kafka 0.11."""
 
 
-@dataclass(slots=True)
 class Records:
-    """Records of any partitions of a topic; the lists have the same length. `headers` are still encoded, and None for a record without any."""
+    """Records of any partitions of a topic. `places` has their partition, offset and timestamp, and where in `data` their other parts are."""
 
-    partitions: list[int] = field(default_factory=list)
-    offsets: list[int] = field(default_factory=list)
-    timestamps: list[int] = field(default_factory=list)
-    keys: list[bytes | None] = field(default_factory=list)
-    values: list[bytes | None] = field(default_factory=list)
-    headers: list[bytes | None] = field(default_factory=list)
-    size_bytes: int = 0
+    def __init__(self, data: bytes, places: pa.RecordBatch) -> None:
+        self._data = data
+        self._places = places
+        self.partitions = places["partition"]
+        self.offsets = places["offset"]
+        self.timestamps = places["timestamp"]
 
     def __len__(self) -> int:
         return len(self.offsets)
 
-    def select(self, mask: Sequence[object]) -> Records:
-        """The records whose element of `mask` is true."""
-        lists = (self.partitions, self.offsets, self.timestamps, self.keys, self.values, self.headers)
-        return Records(*(list(compress(one, mask)) for one in lists))  # type: ignore[arg-type]
+    def filter(self, mask: pa.Array) -> Records:
+        return Records(self._data, self._places.filter(mask))
+
+    def take(self, rows: pa.Array) -> Records:
+        return Records(self._data, self._places.take(rows))
+
+    @cached_property
+    def keys(self) -> list[bytes | None]:
+        return self._cut("key")
+
+    @cached_property
+    def values(self) -> list[bytes | None]:
+        return self._cut("value")
+
+    @cached_property
+    def headers(self) -> list[bytes | None]:
+        """Still encoded; None for a record without any."""
+        return self._cut("headers")
+
+    @property
+    def are_tombstones(self) -> pa.Array:
+        return pc.less(self._places["value_end"], self._places["value_start"])
+
+    def at_values(self) -> tuple[Cursors, pa.Array]:
+        """Cursors at the starts of the values, and the ends of these."""
+        return Cursors(self._data, self._places["value_start"]), self._places["value_end"]
+
+    def may_contain(self, text: bytes) -> bool:
+        return text in self._data
+
+    def _cut(self, part: str) -> list[bytes | None]:
+        """A null ends before it starts."""
+        starts = self._places[f"{part}_start"]
+        ends = self._places[f"{part}_end"]
+        if not pc.any(pc.less_equal(starts, ends)).as_py():
+            return [None] * len(self)
+        data = self._data
+        return [data[start:end] if start <= end else None for start, end in zip(_numbers(starts), _numbers(ends), strict=True)]
+
+
+class _Batch(NamedTuple):
+    """`data`: its records, decompressed. `start`, `end`: the wanted offsets. `has_deltas`: each record has a timestamp of its own."""
+
+    data: Buffer
+    records: int
+    partition: int
+    base_offset: int
+    last_offset: int
+    base_timestamp: int
+    has_deltas: bool
+    start: int
+    end: int
+
+
+class Chunk:
+    """Collects batches, which are unpacked together. Everything raises BatchError."""
+
+    def __init__(self) -> None:
+        self._batches: list[_Batch] = []
+        self.count = 0
+        self.size_bytes = 0
 
     def add(self, partition: int, batch: memoryview, start: int, end: int) -> None:
-        """Append the records of one batch whose offsets are from `start` to before `end`. Raises BatchError."""
+        """Of the records of `batch`, those with offsets from `start` to before `end` are wanted."""
         base_offset, _, _, magic, crc, attributes, last_delta, base_timestamp, max_timestamp, _, _, _, count = HEADER.unpack_from(batch)
-        before = len(self.offsets)
+        last_offset = base_offset + last_delta
         try:
             if magic != MAGIC:
                 raise ValueError(f"it has the record format {magic}, and only format {MAGIC} is supported")
             if crc32c.crc32c(batch[CRC_START:]) != crc:
                 raise ValueError("its checksum does not match")
-            data = bytes(decompress(attributes & CODEC_MASK, batch[HEADER_BYTES:], DEFAULT_MAX_DECOMPRESSED_BYTES))
-            self._unpack(data, count, base_offset, base_timestamp, is_dense=count == last_delta + 1)
-        except (ValueError, IndexError, CompressionError) as error:
-            why = "it ends inside a record" if isinstance(error, IndexError) else error
-            raise BatchError(f"the batch with the offsets {base_offset} to {base_offset + last_delta} cannot be read: {why}") from None
-        if base_offset < start or base_offset + last_delta >= end:
-            self._trim(before, start, end)
-        added = len(self.offsets) - before
-        if attributes & LOG_APPEND_TIME_BIT:
-            self.timestamps[before:] = [max_timestamp] * added
-        self.partitions += [partition] * added
-        self.size_bytes += len(data)
+            data = decompress(attributes & CODEC_MASK, batch[HEADER_BYTES:], DEFAULT_MAX_DECOMPRESSED_BYTES)
+            if count < 0 or bool(count) != bool(len(data)):
+                raise ValueError(f"it announces {count} records in {len(data)} bytes")
+        except _DAMAGE as error:
+            raise _damaged(partition, base_offset, last_offset, error) from None
+        if count:
+            has_deltas = not attributes & LOG_APPEND_TIME_BIT
+            timestamp = base_timestamp if has_deltas else max_timestamp
+            self._batches.append(_Batch(data, count, partition, base_offset, last_offset, timestamp, has_deltas, start, end))
+            self.count += count
+            self.size_bytes += len(data)
 
-    def _unpack(self, data: bytes, count: int, base_offset: int, base_timestamp: int, is_dense: bool) -> None:
-        """Numbers are zigzag varints; an odd length means null. Those of one and two bytes are decoded in place, because a call costs more.
+    def unpack(self) -> Records:
+        """Needs at least one record."""
+        try:
+            return _unpack(self._batches)
+        except _DAMAGE:
+            for one in self._batches:
+                try:
+                    _unpack([one])
+                except _DAMAGE:
+                    raise _damaged(one.partition, one.base_offset, one.last_offset, "its records do not match their lengths") from None
+            raise
 
-        `is_dense`: compaction has removed no record, so the offsets need not be read.
-        """
-        offsets = self.offsets
-        timestamps = self.timestamps
-        keys = self.keys
-        values = self.values
-        headers = self.headers
-        at = 0
-        for _ in range(count):
-            number = data[at]
-            if number < 128:
-                at += 1
-            elif data[at + 1] < 128:
-                number += (data[at + 1] << 7) - 128
-                at += 2
-            else:
-                number, at = unsigned(data, at)
-            record_end = at + (number >> 1)
 
-            delta = data[at + 1]  # after the attributes
-            if delta < 128:
-                at += 2
-            elif data[at + 2] < 128:
-                delta += (data[at + 2] << 7) - 128
-                at += 3
-            else:
-                delta, at = unsigned(data, at + 1)
+def _damaged(partition: int, base_offset: int, last_offset: int, why: object) -> BatchError:
+    return BatchError(f"the batch with the offsets {base_offset} to {last_offset} of partition {partition} cannot be read: {why}")
 
-            if not is_dense:
-                number, at = unsigned(data, at)
-                offsets.append(base_offset + (number >> 1))
-            elif data[at] < 128:
-                at += 1
-            elif data[at + 1] < 128:
-                at += 2
-            else:
-                _, at = unsigned(data, at)
-            timestamps.append(base_timestamp + (~(delta >> 1) if delta & 1 else delta >> 1))
 
-            number = data[at]
-            if number < 128:
-                at += 1
-            else:
-                number, at = unsigned(data, at)
-            if number & 1:
-                keys.append(None)
-            else:
-                key_start = at
-                at += number >> 1
-                keys.append(data[key_start:at])
+def _unpack(batches: Sequence[_Batch]) -> Records:
+    data = b"".join([one.data for one in batches])
+    counts = list(accumulate(one.records for one in batches))
+    positions = array("q", record_positions(data, counts[-1]))
+    if [positions[count] for count in counts] != list(accumulate(len(one.data) for one in batches)):
+        raise ValueError("a record crosses the end of its batch")
+    bounds = pa.Array.from_buffers(pa.int64(), len(positions), [None, pa.py_buffer(positions)])
+    ends = bounds[1:]
+    batch_numbers = pc.run_end_decode(pa.RunEndEncodedArray.from_arrays(pa.array(counts, pa.int64()), pa.arange(0, len(batches))))
 
-            number = data[at]
-            if number < 128:
-                at += 1
-            elif data[at + 1] < 128:
-                number += (data[at + 1] << 7) - 128
-                at += 2
-            else:
-                number, at = unsigned(data, at)
-            if number & 1:
-                values.append(None)
-            else:
-                value_start = at
-                at += number >> 1
-                values.append(data[value_start:at])
+    def of_batch(name: str, kind: pa.DataType) -> pa.Array:
+        return pa.array([getattr(one, name) for one in batches], kind).take(batch_numbers)
 
-            if at >= record_end:
-                raise ValueError("the fields of a record do not match its length")
-            headers.append(data[at:record_end] if data[at] else None)
-            at = record_end
-        if at != len(data):
-            raise ValueError("the records do not fill it")
-        if is_dense:
-            offsets += range(base_offset, base_offset + count)
+    cursors = Cursors(data, bounds[:-1])
+    cursors.read_number()  # the length
+    cursors.skip(ONE)  # the attributes
+    time_deltas = pc.if_else(of_batch("has_deltas", pa.bool_()), cursors.read_number(), ZERO)
+    places = {"partition": of_batch("partition", pa.int32()), "timestamp": pc.add(of_batch("base_timestamp", pa.int64()), time_deltas)}
+    places["offset"] = pc.add(of_batch("base_offset", pa.int64()), cursors.read_number())
+    for part in ("key", "value"):
+        lengths = cursors.read_number()
+        places[f"{part}_start"] = cursors.at
+        places[f"{part}_end"] = pc.add_checked(cursors.at, lengths)
+        cursors.skip(pc.max_element_wise(lengths, ZERO))
+    places["headers_start"] = cursors.at
+    places["headers_end"] = pc.if_else(pc.equal(cursors.read_number(), ZERO), ZERO, ends)
+    if pc.any(pc.greater(cursors.at, ends)).as_py():
+        raise ValueError("the fields of a record exceed its length")
 
-    def _trim(self, before: int, start: int, end: int) -> None:
-        """Of the records from the index `before` on, keep those with offsets from `start` to before `end`."""
-        first = bisect_left(self.offsets, start, before)
-        after = bisect_left(self.offsets, end, first)
-        for one in (self.offsets, self.timestamps, self.keys, self.values, self.headers):
-            del one[after:]
-            del one[before:first]
+    records = Records(data, pa.record_batch(places))
+    if all(one.start <= one.base_offset and one.last_offset < one.end for one in batches):
+        return records
+    offsets = records.offsets
+    return records.filter(pc.and_(pc.greater_equal(offsets, of_batch("start", pa.int64())), pc.less(offsets, of_batch("end", pa.int64()))))
+
+
+def _numbers(values: pa.Array) -> memoryview:
+    """An array of int64 without nulls, in the form that Python reads fastest."""
+    return memoryview(values.buffers()[1]).cast("B")[8 * values.offset : 8 * (values.offset + len(values))].cast("q")
 
 
 def split_batches(batches: bytes) -> Iterator[memoryview]:

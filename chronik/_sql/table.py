@@ -102,8 +102,7 @@ class Table:
                 earliest_ms = bound_ms
                 spans = reading.from_time(self._link, self._topic, spans, earliest_ms)
         for records in reading.read(self._link, self._topic, spans, condition.seek if condition else None, counted=True):
-            has_older = earliest_ms > 0 and min(records.timestamps) < earliest_ms
-            yield records.select([one >= earliest_ms for one in records.timestamps]) if has_older else records
+            yield records.filter(pc.greater_equal(records.timestamps, earliest_ms)) if earliest_ms > 0 else records
 
     def _matching(self, records: Records, condition: Filter) -> Records | None:
         """Applies a filter on the position, so that only the values of these records are decoded. None if it would hide a misfit."""
@@ -111,10 +110,7 @@ class Table:
         if errors:
             return None
         rows = pa.table(positions).append_column("row", pa.arange(0, len(records))).filter(condition.expression)["row"]
-        if len(rows) == len(records):
-            return records
-        wanted = set(rows.to_pylist())
-        return records.select([row in wanted for row in range(len(records))])
+        return records.take(rows.combine_chunks())
 
 
 def explain_missing(source: Source, name: str, topics: list[str]) -> SqlError:

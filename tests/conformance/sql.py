@@ -121,12 +121,6 @@ def check_avro(servers):
 
 
 def check_faults(source, admin, rows):
-    reader = chronik.read_topic(ORDERS, ["_partition", "_offset"], bootstrap_servers=source.bootstrap, timeout=PATIENCE_S / 3)
-    found = reader.read_next_batch().to_pylist()
-    source.kill_node(admin.list_topics(ORDERS).topics[ORDERS].partitions[0].leader)
-    found += reader.read_all().to_pylist()
-    check("a leader is killed during the scan", sorted(tuple(row.values()) for row in found), [row[:2] for row in rows])
-
     relation = chronik.sql(f"select count(*) from {ORDERS}", bootstrap_servers=source.bootstrap, timeout=PATIENCE_S / 3)
     for future in admin.delete_records([TopicPartition(ORDERS, 0, 100)]).values():
         future.result(PATIENCE_S)
@@ -135,6 +129,13 @@ def check_faults(source, admin, rows):
     except duckdb.Error as error:
         text = str(error)
     check("deleted records are an error", "were deleted after the query began" in text, True)
+
+    rows = [row for row in rows if row[0] or row[1] >= 100]
+    reader = chronik.read_topic(ORDERS, ["_partition", "_offset"], bootstrap_servers=source.bootstrap, timeout=PATIENCE_S / 3)
+    found = reader.read_next_batch().to_pylist()
+    source.kill_node(admin.list_topics(ORDERS).topics[ORDERS].partitions[0].leader)
+    found += reader.read_all().to_pylist()
+    check("a leader is killed during the scan", sorted(tuple(row.values()) for row in found), [row[:2] for row in rows])
 
 
 def main():

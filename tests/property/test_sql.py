@@ -3,6 +3,7 @@
 import json
 import random
 from base64 import b64encode
+from contextlib import suppress
 from decimal import Decimal
 
 import pyarrow as pa
@@ -11,9 +12,10 @@ import pytest
 from chronik._kafka.client import exact_json
 from chronik._kafka.records.batch import LOG_APPEND_TIME_BIT
 from chronik._kafka.records.builder import build_batch, seal
-from chronik._kafka.records.reader import Record, read_batch
+from chronik._kafka.records.reader import Record, RecordError, read_batch
+from chronik._sql import flat_avro
 from chronik._sql.link import Link
-from chronik._sql.records import Records, read_headers
+from chronik._sql.records import BatchError, Chunk, read_headers
 from chronik._sql.report import Report
 from chronik._sql.table import Table
 from chronik._sql.window import Window
@@ -41,17 +43,40 @@ def test_records_are_those_of_the_plain_reader(seed):
 
     times = [rng.choice([-1, 0, 63, 64, 8192, 1 << 41]) + rng.randrange(2) for _ in range(rng.choice([1, 5, 70]))]
     written = [Record(0, time, data(), data(), tuple((rng.choice(TEXTS), data()) for _ in range(rng.randrange(3)))) for time in times]
-    written += [Record(0, 5, None, b"")] * rng.choice([0, 0, 9000])
-    batch = build_batch(written, rng.randrange(5), base_offset=100, attributes=rng.choice([0, LOG_APPEND_TIME_BIT]))
-    if rng.random() < 0.5:  # as if compaction had removed the last record
-        batch[23:27] = len(written).to_bytes(4)
-        seal(batch)
-    start = 100 + rng.randrange(3)
-    end = 100 + len(written) - rng.randrange(3)
-    found = Records()
-    found.add(0, memoryview(batch), start, end)
-    records = list(map(Record, found.offsets, found.timestamps, found.keys, found.values, map(read_headers, found.headers)))
-    assert records == [one for one in read_batch(batch) if start <= one.offset < end]
+    written += [Record(0, 5, None, b"")] * rng.choice([0] * 9 + [9000])
+    chunk = Chunk()
+    wanted = []
+    for partition in range(rng.choice([1, 3])):
+        rng.shuffle(written)
+        batch = build_batch(written, rng.randrange(5), base_offset=100, attributes=rng.choice([0, LOG_APPEND_TIME_BIT]))
+        span = range(100 + rng.randrange(3), 100 + len(written) - rng.randrange(3))
+        chunk.add(partition, memoryview(batch), span.start, span.stop)
+        wanted += [(partition, one) for one in read_batch(batch) if one.offset in span]
+    assert unpacked(chunk) == wanted
+
+
+def unpacked(chunk):
+    found = chunk.unpack()
+    records = map(Record, found.offsets.to_pylist(), found.timestamps.to_pylist(), found.keys, found.values, map(read_headers, found.headers))
+    return list(zip(found.partitions.to_pylist(), records, strict=True))
+
+
+@pytest.mark.parametrize("seed", range(examples(300)))
+def test_a_malformed_batch_is_refused_or_read_as_by_the_plain_reader(seed):
+    rng = random.Random(seed)
+    batch = build_batch([Record(0, 5, b"k", b"value", (("h", b"v"),)), Record(0, 7, None, b"x" * 70), Record(0, 6, b"", None)])
+    at = rng.randrange(57, len(batch))
+    damage = rng.choice([rng.randbytes(1), b"\0", b"\xff" * 9 + b"\1"])[: len(batch) - at]
+    batch[at : at + len(damage)] = damage
+    seal(batch)
+    chunk = Chunk()
+    try:
+        chunk.add(0, memoryview(batch), 0, 3)
+        found = unpacked(chunk)
+    except BatchError:
+        return
+    with suppress(RecordError):  # it also refuses spare bytes in a record
+        assert [one[2:] for _, one in found] == [one[2:] for one in read_batch(batch)]
 
 
 # -- Avro ---------------------------------------------------------------------------------------------------------
@@ -123,6 +148,44 @@ def test_evolving_avro_is_decoded_as_by_the_codec(seed):
             assert {name: row[name] for name in names} == dict.fromkeys(names) | wanted
     some = rng.sample(names, 2)
     assert str(scan(source, some, sample=4).to_pylist()) == str(table.select(some).to_pylist())
+
+
+FLAT_TYPES = {
+    "i": ("int", lambda rng: integer(rng, 32)),
+    "l": ("long", lambda rng: integer(rng, 64)),
+    "f": ("float", lambda rng: rng.randrange(100) / 4),
+    "d": ("double", lambda rng: rng.random()),
+    "b": ("boolean", lambda rng: rng.random() < 0.5),
+    "s": ("string", lambda rng: rng.choice(TEXTS)),
+    "y": ("bytes", lambda rng: rng.choice(["", "\xff\0"])),
+    "e": ({"type": "enum", "name": "E", "symbols": ["A", "B"]}, lambda rng: rng.choice("AB")),
+    "t": ({"type": "long", "logicalType": "timestamp-millis"}, lambda rng: rng.randrange(1 << 41)),
+    "a": ({"type": "int", "logicalType": "date"}, lambda rng: rng.randrange(-9, 30_000)),
+}
+
+
+@pytest.mark.parametrize("seed", range(examples(200)))
+def test_flat_avro_is_read_as_value_by_value(seed, monkeypatch):
+    rng = random.Random(seed)
+    source = MemorySource()
+    kinds = {name: rng.choice([kind, ["null", kind], [kind, "null"]]) for name, (kind, _) in rng.sample(sorted(FLAT_TYPES.items()), 6)}
+    schema_id = source.register("t-value", "AVRO", avro_record("R", {name: (kind,) for name, kind in kinds.items()})[0])
+
+    def value(name):
+        return None if isinstance(kinds[name], list) and rng.random() < 0.4 else FLAT_TYPES[name][1](rng)
+
+    datas = [source.codec.encode({name: value(name) for name in kinds}, schema_id) for _ in range(rng.choice([1, 8]))]
+    is_damaged = rng.random() < 0.7
+    datas.insert(rng.randrange(len(datas) + 1), damaged(rng, datas[0]) if is_damaged else datas[0])
+    source.produce("t", *datas)
+    names = rng.choice([None, rng.sample(sorted(kinds), 2)])
+    results = []
+    read = flat_avro.maybe_read
+    monkeypatch.setattr(flat_avro, "maybe_read", lambda *arguments: results.append(read(*arguments)) or results[-1])
+    fast = scan(source, names)
+    assert is_damaged or results[0] is not None
+    monkeypatch.setattr(flat_avro, "maybe_read", lambda *_: None)
+    assert str(fast.to_pylist()) == str(scan(source, names).to_pylist())
 
 
 # -- Protobuf -----------------------------------------------------------------------------------------------------

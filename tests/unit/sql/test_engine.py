@@ -140,7 +140,7 @@ def test_a_damaged_batch_is_an_error_that_names_it(long):
     batches = long.partitions["t"][0].batches
     next_offset, batch, records = batches[150]
     batches[150] = next_offset, batch[:-5] + b"?" + batch[-4:], records
-    with pytest.raises(SqlError, match="t-0: the batch with the offsets 15000 to 15099 cannot be read: its checksum"):
+    with pytest.raises(SqlError, match="t: the batch with the offsets 15000 to 15099 of partition 0 cannot be read: its checksum"):
         long.rows("select count(*) from t")
 
 
