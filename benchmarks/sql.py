@@ -112,9 +112,10 @@ def peer_batches(servers: str, registry: str, topic: str) -> Iterator[pa.RecordB
 
 def run_here(who: str, servers: str, registry: str, topic: str, query: str) -> None:
     """Prints a `Result`."""
+    if sys.platform == "win32":
+        raise SystemExit("this benchmark needs Linux or macOS")
     import resource
 
-    assert sys.platform != "win32"
     pa.array([0])  # imports pandas, if that is installed
     started_s = time.process_time()
     if who == "chronik":
