@@ -56,6 +56,7 @@ SLOW = (
     "integration/test_fetch_without_room.py",
     "integration/test_health.py",
     "testing/test_cleanup.py",
+    "testing/test_sql.py",
     "simulation/test_replacing.py",
     "simulation/test_tasks.py",
     "simulation/test_undelete.py",

@@ -72,7 +72,6 @@ def test_a_relation_can_be_used_again_and_after_its_function_has_returned(node):
     assert relation.filter("id > 1").to_arrow_table().to_pylist() == [{"id": 3}]
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_dataframes(node):
     import pandas
@@ -152,7 +151,6 @@ def test_the_command_prints_copies_and_exits(node, tmp_path):
     assert pyarrow.parquet.read_table(tmp_path / "orders.parquet")["id"].to_pylist() == [2, 3]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs a pseudo terminal")
 def test_the_prompt_survives_errors_and_ctrl_c_and_keeps_a_history(node, tmp_path):
     main, terminal = os.openpty()
@@ -186,7 +184,6 @@ def test_the_prompt_survives_errors_and_ctrl_c_and_keeps_a_history(node, tmp_pat
     assert history.stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_a_query_outlives_its_leader(kafka_cluster, fault):
     fill(kafka_cluster, "t", 3000, partitions=3)
@@ -197,7 +194,6 @@ def test_a_query_outlives_its_leader(kafka_cluster, fault):
     assert sorted(tuple(row.values()) for row in rows) == [(partition, n) for partition in range(3) for n in range(3000)]
 
 
-@pytest.mark.slow
 @pytest.mark.chronik(users={"ann": "hush"}, acls=True, tls=True)
 def test_logins_and_tls_come_from_arguments_variables_files_and_contexts(kafka, tmp_path, monkeypatch):
     kafka.produce("open", *ORDERS, schema=ORDER)
