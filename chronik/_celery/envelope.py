@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+import msgspec
 from kombu.utils import json
 
 from chronik._kafka.records.reader import Record
@@ -59,13 +60,21 @@ def from_record(record: Record, queue: str) -> Envelope:
     body = record.value or b""
     content_type = (headers.get("content-type") or b"application/json").decode(errors="replace")
     with suppress(ValueError, TypeError, KeyError):
-        rest = json.loads(headers["kombu"])
+        rest = _load(headers["kombu"] or b"")
         route = rest["exchange"], rest["routing-key"]
         return Envelope(body, content_type, rest["content-encoding"], dict(rest["headers"]), dict(rest["properties"]), *route)
     texts = {name: value.decode(errors="replace") for name, value in headers.items() if value is not None}
     if "id" not in texts:
         texts.pop("task", None)  # Celery's worker would stop at a task without an id
     return Envelope(body, content_type, "utf-8", texts, {}, "", queue)
+
+
+def _load(text: bytes) -> Any:
+    """kombu's reader is several times slower. It is needed for the types that kombu marks, and for values like NaN."""
+    if b'"__type__"' not in text:
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(text)
+    return json.loads(text)
 
 
 def _bytes(text: object) -> bytes | None:

@@ -66,7 +66,8 @@ class ShareConsumer:
         """Hold at most so many jobs that are not settled."""
         with self._lock:
             self._holdings.prefetch = prefetch
-        self._wake_both()
+        self._bell.set()
+        self._maybe_offer()
 
     @property
     def taken_count(self) -> int:
@@ -102,8 +103,10 @@ class ShareConsumer:
     def settle(self, job: Job, verdict: Verdict) -> None:
         """Accept, release or reject a job. The leader hears of it soon after."""
         with self._lock:
-            self._holdings.settle(job, verdict, time.monotonic())
-        self._wake_both()
+            is_news = self._holdings.settle(job, verdict, time.monotonic())
+        if is_news:
+            self._bell.set()
+        self._maybe_offer()
 
     def close(self) -> None:
         """Deliver the verdicts, give back all other jobs, and leave the group."""
@@ -120,8 +123,7 @@ class ShareConsumer:
                 with suppress(OSError):
                     os.dup2(nothing.fileno(), descriptor, inheritable=False)  # the socket object still closes this number later
 
-    def _wake_both(self) -> None:
-        self._bell.set()
+    def _maybe_offer(self) -> None:
         if self._holdings.has_waiting:
             self._on_jobs()
 

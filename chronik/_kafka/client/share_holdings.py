@@ -86,10 +86,14 @@ class Holdings:
             job.verdict = Verdict.BEGIN
         self._send(job, now_s)
 
-    def settle(self, job: Job, verdict: Verdict, now_s: float) -> None:
+    def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
+        """Returns whether a request is due earlier than before."""
+        was_due = job.source in self.due_at
+        was_half_empty = self.is_half_empty
         self._taken.discard(job)
         job.verdict = verdict
         self._send(job, now_s + LINGER_S)
+        return not was_due or (self.is_half_empty and not was_half_empty)
 
     @property
     def taken_count(self) -> int:
@@ -112,6 +116,11 @@ class Holdings:
         if self._is_owner_away:
             return 0
         return self.prefetch - len(self._taken) - len(self._fresh)
+
+    @property
+    def is_half_empty(self) -> bool:
+        """From then on, a fetch does not wait for further acknowledgements."""
+        return 2 * self.room >= self.prefetch
 
     def sources(self) -> set[Source]:
         return {source for source, _ in self._locked}

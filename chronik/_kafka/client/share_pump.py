@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
+from math import inf
 from uuid import uuid4
 
 from chronik._kafka.client.bell import Bell
@@ -200,7 +201,8 @@ class SharePump:
         with self._lock:
             asked = self._portion(link, session)
             due_s = self._holdings.next_due_s(link.sources)
-            if not asked and now_s < due_s:
+            fetches_now = asked and (due_s == inf or self._holdings.is_half_empty)
+            if not fetches_now and now_s < due_s:
                 return due_s
             said = [(job, self._verdict(job)) for job in self._holdings.pop_due(link.sources)]
         together = [one for one in said if not one[0].is_doubtful]

@@ -18,6 +18,7 @@ from chronik._kafka.records.reader import Record
 
 WORDS = st.lists(st.sampled_from(["a", "b", "a+"]), min_size=1, max_size=4)
 PATTERNS = st.lists(st.sampled_from(["a", "b", "a+", "*", "#"]), min_size=1, max_size=4)
+STAMPS = st.sampled_from([None, 0.1, 2**80, float("inf"), "\ud800", Decimal("1.10"), datetime(2027, 1, 1, tzinfo=UTC)])
 
 
 def fits(pattern, words):
@@ -77,9 +78,9 @@ def test_bad_settings_are_refused(url, options, text):
         read_settings(Connection(url, **options))
 
 
-@given(st.binary(), st.dictionaries(st.sampled_from(["task", "id", "eta", "é"]), st.none() | st.text() | st.integers()))
-def test_a_message_comes_back_from_its_record(body, headers):
-    headers |= {"stamp": Decimal("1.10"), "at": datetime(2027, 1, 1, tzinfo=UTC)}
+@given(st.binary(), st.dictionaries(st.sampled_from(["task", "id", "eta", "é"]), st.none() | st.text() | st.integers()), STAMPS)
+def test_a_message_comes_back_from_its_record(body, headers, stamp):
+    headers |= {"stamp": stamp}
     message = Envelope(body, "application/x-python-serialize", "binary", headers, {"priority": 0}, "media", "video.large")
     assert from_record(to_record(message, 1), "queue") == message
 
