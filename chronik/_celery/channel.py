@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import kombu
 from amqp.exceptions import RecoverableConnectionError
@@ -16,16 +16,13 @@ from chronik._celery.envelope import Envelope, from_record
 from chronik._celery.inboxes import Inbox
 from chronik._celery.link import Link
 from chronik._celery.provisioning import ensure_group, ensure_topic
-from chronik._celery.queues import PRIORITIES, QueueMethods
+from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
 from chronik._kafka.client.share_consumer import ShareConsumer
 from chronik._kafka.client.share_holdings import Job
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
-
-if TYPE_CHECKING:
-    from chronik._celery.transport import Transport
 
 PREFETCH_MAX = 1_000
 """In place of 0, which means no limit. The locks of a partition must be enough for several workers."""
@@ -51,7 +48,7 @@ class _Subscription(NamedTuple):
 class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
     """`_unsettled`: for each delivery tag, the function that takes its verdict. `_getters`: the consumers of `basic_get`, by queue."""
 
-    def __init__(self, transport: Transport, channel_id: int) -> None:
+    def __init__(self, transport: Owner, channel_id: int) -> None:
         self.connection = transport
         self.channel_id = channel_id
         self.closed = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 from uuid import uuid4
 
 from amqp.exceptions import ChannelError, NotFound
@@ -21,12 +21,21 @@ from chronik._kafka.client.group_members import describe_members
 from chronik._kafka.client.offsets import EARLIEST, LATEST, Place, list_offsets
 from chronik._kafka.errors import ErrorCode
 
-if TYPE_CHECKING:
-    from chronik._celery.transport import Transport
-
 PRIORITIES = "Chronik ignores the priorities of tasks, because a queue is a log; give urgent tasks a queue of their own"
 _MET_ARGUMENTS = ("x-queue-type", "x-ha-policy")
 """They ask RabbitMQ for replicas."""
+
+
+class Owner(Protocol):
+    """The transport of a channel. `queues` and `kinds`, the types of exchanges: what its channels have declared."""
+
+    queues: dict[str, Declared]
+    kinds: dict[str, str]
+
+    @property
+    def link(self) -> Link: ...
+
+    def close_channel(self, channel: Any) -> None: ...
 
 
 class QueueState:
@@ -55,7 +64,7 @@ class QueueState:
 class QueueMethods:
     """A part of `Channel`."""
 
-    connection: Transport
+    connection: Owner
 
     @property
     def link(self) -> Link:

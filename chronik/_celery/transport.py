@@ -23,7 +23,7 @@ TURN_S = 0.002
 
 
 class Transport(base.Transport):  # type: ignore[misc]
-    """kombu makes one for each connection. `queues` and `kinds`, the types of exchanges: what it has declared."""
+    """kombu makes one for each connection. It is the `Owner` of its channels."""
 
     driver_type = SCHEME
     driver_name = SCHEME
