@@ -53,7 +53,7 @@ def making_room(transactions: Collection[Transaction], fullness: float, idle_sin
         goes_last = newer[series] < NEWEST_KEPT
         newer[series] += 1
         must_give_way = not large or families[one.transactional_id] in large
-        is_idle = one.state in IDLE and one.updated_ms < idle_since_ms
-        if must_give_way and is_idle:
+        if must_give_way and one.state in IDLE:
             candidates.append((goes_last, one.updated_ms, one.transactional_id))
-    return [name for _, _, name in sorted(candidates)[:wanted]]
+    # An id that is still too young is waited for. If the next took its turn, a quick job would use up the last ids of a stopped one.
+    return [name for _, updated_ms, name in sorted(candidates)[:wanted] if updated_ms < idle_since_ms]

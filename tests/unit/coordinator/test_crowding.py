@@ -40,3 +40,9 @@ def test_a_stopped_job_keeps_the_ids_of_its_last_checkpoints(running):
             names = [name for name in names if name not in removed]
         assert len(names) < 300
     assert [name for name in names if name.startswith("job1")] == last
+
+
+def test_a_stopped_job_keeps_them_while_the_ids_of_a_quick_job_are_too_young_to_go():
+    found = idle([*(f"job1-0-{number}" for number in range(NEWEST_KEPT)), *(f"job2-0-{number}" for number in range(95))])
+    assert making_room(found, 1.0, NEWEST_KEPT) == []
+    assert making_room(found, 1.0, NEWEST_KEPT + 2) == ["job2-0-0", "job2-0-1"]
