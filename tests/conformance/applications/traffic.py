@@ -49,7 +49,7 @@ class Flow:
 
 
 def topic_writer(bootstrap, partitions=PARTITIONS):
-    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "log_level": 0})
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "message.timeout.ms": 0, "log_level": 0})
     turns = count()
 
     def write(words):
