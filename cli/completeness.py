@@ -20,9 +20,9 @@ from chronik._base.errors import DamageError, InvariantError, WalError
 from cli.worker_directories import directory
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
+from wal.disks import FOLDERS
 from wal.entry import META_TOPIC
 from wal.filesystem import RealFileSystem
-from wal.logs.disks import FOLDERS
 from wal.snapshot import load_snapshot, snapshot_index
 from wal.tools.contents import Place, Span, read_contents
 

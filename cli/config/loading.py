@@ -29,7 +29,7 @@ from cli.config.logins import JaasFile
 from cli.config.resolve import data_dir, default_data_dir
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_environment, take_file
-from wal.logs.disks import FOLDERS
+from wal.disks import FOLDERS
 
 
 def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:

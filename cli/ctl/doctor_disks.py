@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from cli.ctl.findings import PROBLEM, Finding
 from cli.ctl.machine import check_data_directory
+from wal.disks import FOLDERS
 from wal.filesystem import RealFileSystem
-from wal.logs.disks import FOLDERS
 
 if TYPE_CHECKING:
     from broker.config import NodeConfig

@@ -8,9 +8,9 @@ from pathlib import Path
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore
 from cli.config.kafka_directories import has_data
+from wal.disks import is_content
 from wal.filesystem import RealFileSystem
 from wal.logs.directory import NO_DATA
-from wal.logs.disks import is_content
 
 _OF_A_NODE = ("wal/*", "journal/*", "checkpoint_*", "catalog_*", "quarantine/*", "incarnation*", "promises*")
 

@@ -9,10 +9,10 @@ from typing import Protocol
 from chronik._base.errors import DiskFullError, TemporaryError
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint
 from wal.checkpoints.writer import CheckpointWriter
+from wal.disks import Disks
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
 from wal.logs.checkpoint_draft import Checkpoints, Draft
-from wal.logs.disks import Disks
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import BackgroundJob, CheckpointJob, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob

@@ -2,7 +2,7 @@
 
 Layout: `format` and its copy, `lock`, `checkpoint_<sequence>`, `catalog_<sequence>` and its copy, `journal/journal_<n>`, `journal_mark`,
 `wal/<topic>/wal_<partition>_<segment>.log`, `.idx`, `raft_<partition>`, `trash/`, `rewriting/` (segments that a compaction is writing; emptied
-here), `stamps`. `journal` and `wal` may be on other disks (`wal.logs.disks`). A new directory gets its format file last: if the file exists, the
+here), `stamps`. `journal` and `wal` may be on other disks (`wal.disks`). A new directory gets its format file last: if the file exists, the
 directory is complete.
 """
 
@@ -16,13 +16,13 @@ from crc32c import crc32c
 
 from chronik._base.errors import DamageError, DataDirectoryError
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint, LoadedCheckpoint, load_checkpoint, write_checkpoint
+from wal.disks import OWN_PREFIX, Disks, both_places, is_content
 from wal.filesystem import FileSystem, Lock, check_space, read_file
 from wal.journal.journal import JournalFile, journal_number
 from wal.journal.mark import read_mark
 from wal.journal.recovery import JournalScan, RecoveredGroup, Replay, ScannedFile, scan_file, scan_journal
 from wal.journal.references import References, open_and_fill_slots
 from wal.logs.converted import write_converted
-from wal.logs.disks import OWN_PREFIX, Disks, both_places, is_content
 from wal.logs.early import cut_segment
 from wal.logs.orphans import find_orphans
 from wal.logs.stamps import Stamps

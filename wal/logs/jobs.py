@@ -14,11 +14,11 @@ from chronik._base.errors import DiskFullError, FlushError, TemporaryError, is_d
 from wal.checkpoints.catalog import Rows
 from wal.checkpoints.checkpoint import Checkpoint, GroupRecord, Removal, write_raft_file
 from wal.checkpoints.writer import CheckpointWriter
+from wal.disks import Disks
 from wal.entry import Buffer, GroupId
 from wal.filesystem import File, FileSystem, check_space, parent
 from wal.frame import Item
 from wal.journal.journal import BlockHeader, JournalFile, make_journal_file, pack_block, padded
-from wal.logs.disks import Disks
 from wal.logs.early import EarlyWrites, Withdrawal
 from wal.logs.group_log import GroupLog
 from wal.logs.stamps import Stamps

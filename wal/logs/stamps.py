@@ -2,7 +2,7 @@
 
 Recovery takes missing files for damage, and cuts or deletes those that it does not expect. So an unmounted disk, another node's folder or an older
 copy must be refused before it runs. Each folder has a stamp with the directory's salt and a count, and the directory has the counts that it accepts.
-The count stays 0 until a folder is apart (`wal.logs.disks`). From then on it rises at each start and before each checkpoint. Methods block.
+The count stays 0 until a folder is apart (`wal.disks`). From then on it rises at each start and before each checkpoint. Methods block.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import NamedTuple
 from crc32c import crc32c
 
 from chronik._base.errors import UNREADABLE, DataDirectoryError
+from wal.disks import FOLDERS, OWN_PREFIX, is_content
 from wal.filesystem import FileSystem, read_file, write_durably
-from wal.logs.disks import FOLDERS, OWN_PREFIX, is_content
 
 STAMP_MAGIC = b"CHRNSTMP"
 STAMP_FILE = f"{OWN_PREFIX}stamp"

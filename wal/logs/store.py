@@ -15,6 +15,7 @@ from chronik._base.errors import FlushError, TemporaryError, check
 from wal import api
 from wal.api import Flush, Job
 from wal.checkpoints.checkpoint import Removal
+from wal.disks import Disks
 from wal.entry import GroupId
 from wal.filesystem import FileSystem, Lock
 from wal.frame import Control, FrameKind
@@ -23,7 +24,6 @@ from wal.journal.mark import open_mark
 from wal.logs.background import Background
 from wal.logs.checkpoint_draft import Checkpoints
 from wal.logs.directory import open_directory
-from wal.logs.disks import Disks
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
 from wal.logs.reclaim import Reclaim

@@ -10,9 +10,9 @@ import heapq
 from collections.abc import Mapping, Sequence, Set
 
 from wal.checkpoints.checkpoint import Removal
+from wal.disks import beside_segments, both_places
 from wal.entry import GroupId, group_id
 from wal.filesystem import FileSystem
-from wal.logs.disks import beside_segments, both_places
 from wal.logs.group_log import GroupLog
 from wal.logs.jobs import BackgroundJob, RemovalJob
 from wal.segments.read_job import SegmentAccess

@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from chronik._base.errors import check
+from wal.disks import Disks
 from wal.entry import Entry
 from wal.filesystem import FileSystem
 from wal.journal.journal import Journal
-from wal.logs.disks import Disks
 from wal.logs.early import Withdrawal
 from wal.logs.group_log import GroupLog, Owner
 from wal.logs.jobs import WriteBehindJob

@@ -18,11 +18,11 @@ from crc32c import crc32c
 
 from chronik._base.errors import DamageError, InvariantError, check
 from wal.api import Rewrite, StartState, Visit
+from wal.disks import beside_segments
 from wal.entry import RANGE, Entry, EntryKind
 from wal.filesystem import FileSystem, check_space
 from wal.frame import HEADER_BYTES, BadFrame, Control, FrameKind, Header, Item, entry_of
 from wal.gaps import COUNT_BYTES, ENTRIES_MAX, Gap, first_index, joined
-from wal.logs.disks import beside_segments
 from wal.region import RegionWriter
 from wal.segments.durable import DurableLog
 from wal.segments.segment import (

@@ -12,7 +12,7 @@ from broker.io.recent import RecentMaximum
 from broker.io.tasks import OneAtATime, Spawn
 from broker.node.health.problems import DEGRADED, Problem, disk_problem, of_other_disk
 from wal.api import WalStore
-from wal.logs.disks import Disks, Space
+from wal.disks import Disks, Space
 
 MEASURE_EVERY_MS = 2_000
 SLOW_MS = 1_000

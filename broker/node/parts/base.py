@@ -29,8 +29,8 @@ from broker.settings import int_setting
 from broker.settings.live import LiveSettings, static_settings
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.records.reader import newest_timestamp
+from wal.disks import beside_segments
 from wal.filesystem import write_durably
-from wal.logs.disks import beside_segments
 from wal.logs.store import WalStore
 from wal.metrics import Histogram
 from wal.segments.rewriting import WORK_DIRECTORY

@@ -23,8 +23,8 @@ from broker.shares.jobs import Jobs
 from raft.api import ReplicaStatus
 from raft.core.core import Role
 from raft.core.membership import Membership
+from wal.disks import Disks
 from wal.entry import META_GROUP, group_id
-from wal.logs.disks import Disks
 from wal.metrics import Histogram
 from wal.settings import WalSettings
 from wal.troubles import Trouble

@@ -17,9 +17,9 @@ from broker.replicas import slow_cpu
 from raft.core.core import Role
 from tests.unit.node import status_stand_in
 from tests.unit.node.status_stand_in import ORDERS, Leaders, make_image, run, view_of
+from wal.disks import Disks
 from wal.entry import META_GROUP, group_id
 from wal.filesystem import RealFileSystem
-from wal.logs.disks import Disks
 from wal.settings import WalSettings
 
 node = status_stand_in.node
