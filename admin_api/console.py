@@ -104,11 +104,13 @@ class _Entrance:
 
     async def link(self, request: Request) -> dict[str, Any]:
         """For `kraft-ctl console`. The ticket is in the fragment, which browsers send to no server, so previews and proxies do not use it up."""
+        was_open = not await self._gate.secured()
         caller = await self._gate.identify(request.scope)
         if not caller.operator:
             code = "forbidden" if caller.user else "unauthorized"
             raise Refused(code, "only operators get a link", f"log in on the console's page, or run: {_link_command()}")
-        path = f"/console/#/login?ticket={self._sessions.issue_ticket()}"
+        has_no_secret = caller.login in ("loopback", "none")
+        path = f"/console/#/login?ticket={self._sessions.issue_ticket(needs_open_cluster=was_open and has_no_secret)}"
         return {"path": path, "valid_seconds": TICKET_LIFETIME_S, "tls": self._gate.config.tls is not None}
 
     async def _log_in(self, request: Request) -> str:

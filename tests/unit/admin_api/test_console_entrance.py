@@ -89,6 +89,25 @@ def test_a_link_opens_one_session_of_an_operator(entrance):
     assert http.get("/console/api/topics").status_code == 401
 
 
+@pytest.mark.parametrize(
+    ("config", "token", "status"),
+    [(AdminConfig(), "", 401), (AdminConfig(authentication=False), "", 401), (AdminConfig(token="secret"), "secret", 200)],
+)
+def test_a_link_for_which_nobody_showed_a_secret_ends_when_the_cluster_is_secured(entrance, config, token, status):
+    secured = AsyncMock(return_value=False)
+    app = FastAPI()
+    app.include_router(console_routes(Gate(config, secured, AsyncMock), None))
+    local = TestClient(app, base_url="http://localhost", client=("127.0.0.1", 50000), headers={"Authorization": f"Bearer {token}"} if token else {})
+    first, second = (local.post("/admin/console/link").json()["path"].rpartition("=")[2] for _ in range(2))
+    browser = TestClient(app, headers={"Chronik-Console": "1"})
+    redeem(browser, first)
+    assert browser.get("/console/api/topics").json()["unlimited"] is True
+    secured.return_value = True
+    assert browser.get("/console/api/topics").status_code == status
+    redeem(browser, second)
+    assert browser.get("/console/api/topics").status_code == status
+
+
 def test_links_expire_and_only_the_newest_are_kept(entrance, monkeypatch):
     http = entrance()
     monkeypatch.setattr(console_sessions, "TICKETS_MAX", 2)
