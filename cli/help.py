@@ -16,7 +16,7 @@ def help_text(app: typer.Typer, arguments: Sequence[str], name: str) -> str | No
     if last != "--help":
         return None
     found = typer.main.get_command(app)
-    context = typer.Context(found, info_name=name)
+    context = typer.Context(found, info_name=name, **found.context_settings)
     for word in words:
         inner = getattr(found, "commands", {}).get(word)
         if inner is None:

@@ -102,6 +102,7 @@ class Commands(TyperGroup):
 app = typer.Typer(
     name="kraft-ctl",
     cls=Commands,
+    context_settings={"help_option_names": ["--help", "-h"]},
     help="Administers Chronik clusters; topics, groups and records also of any other Kafka-compatible cluster.",
     rich_markup_mode=None,
     pretty_exceptions_enable=False,

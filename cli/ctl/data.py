@@ -67,7 +67,8 @@ def produce(
     warn_once = cache(warn)
     if key_separator is not None and (read_json or key is not None):
         warn_once("--key-separator has no effect with --json" if read_json else "--key has no effect with --key-separator")
-    headers = [pair for item in header or () for pair in pairs([item], "--header").items()]  # a name may be repeated
+    assignments = [item if "=" in item else item.replace(":", "=", 1) for item in header or ()]  # rpk has name:value
+    headers = [pair for item in assignments for pair in pairs([item], "--header").items()]  # a name may be repeated
     parser = LineParser(0, key, headers, key_separator, read_json, warn_once)
     if "" in (key_schema, value_schema) or (key_message and not key_schema) or (value_message and not value_schema):
         raise usage("a schema is missing; give --value-schema or --key-schema as latest, an id, or SUBJECT[:VERSION]")

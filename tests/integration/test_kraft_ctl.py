@@ -106,7 +106,7 @@ def test_a_copy_keeps_partitions_and_order() -> None:
 
 def test_records() -> None:
     text("topic", "create", "records", "--partitions", "3")
-    written = ask("produce", "records", "--key-separator", ":", "--header", "source=test", data=b"a:1\nb:2\na:3\nc:4\n")
+    written = ask("produce", "records", "--key-separator", ":", "-H", "source:test", data=b"a:1\nb:2\na:3\nc:4\n")
     assert written["records"] == 4 == sum(one["records"] for one in written["partitions"])
     found = consumed("records")
     assert sorted((one["key"], one["value"]) for one in found) == [("a", "1"), ("a", "3"), ("b", "2"), ("c", "4")]

@@ -65,6 +65,12 @@ def test_the_help_lists_each_command_once_and_the_everyday_ones_first() -> None:
     assert sorted(names) == sorted(path[0] for path in commands(app) if len(path) == 1)
 
 
+@pytest.mark.parametrize("path", [[], ["topic"], ["topic", "consume"]])
+def test_the_help_has_its_short_flag(path: list[str]) -> None:
+    short, long = (CliRunner().invoke(app, [*path, flag]) for flag in ("-h", "--help"))
+    assert (short.exit_code, short.stdout) == (0, long.stdout)
+
+
 def test_the_version_is_printed() -> None:
     assert chronik.__version__ in CliRunner().invoke(app, ["--version"]).stdout
 
