@@ -24,6 +24,7 @@ from tools import wheels
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
 PAGE = (CHECKOUT / "docs/getting-started/tutorial.md").read_text()
 (LIBRARIES,) = re.findall(r"^pip install ~/chronik (.*)$", PAGE, re.MULTILINE)
+(LATER_LIBRARIES,) = re.findall(r"^pip install (duckdb.*)$", PAGE, re.MULTILINE)
 FILES = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE, re.DOTALL)
 STEPS = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", PAGE, re.MULTILINE)
 
@@ -80,4 +81,5 @@ def test_the_tutorial_works(python, source, installer, request, capsys):
         cost = user.install(python, installer, requirement, *LIBRARIES.split())
         with capsys.disabled():
             print(f"\n{user.run('python', '--version').strip()}, {installer}, {source}: {cost}, {user.size()}")
+        user.run(*(("uv", "pip") if installer == "uv" else ("pip",)), "install", *LATER_LIBRARIES.split())
         follow_the_tutorial(user)
