@@ -128,6 +128,14 @@ class RunTable:
     def dead_runs(self) -> Iterator[Run]:
         return (page.run(place) for page in self._pages if page.dead for place, time_ms in enumerate(page.times) if time_ms == NEVER)
 
+    def between(self, first: int, stop: int) -> list[Run]:
+        """Those with a record from `first` to before `stop`."""
+        found: list[Run] = []
+        for page in self._pages[max(bisect_right(self._starts, first) - 1, 0) : bisect_left(self._starts, stop)]:
+            places = range(max(bisect_right(page.firsts, first) - 1, 0), bisect_left(page.firsts, stop))
+            found += [run for run in map(page.run, places) if run.stop > first]
+        return found
+
     def put(self, run: Run) -> None:
         """Add a run, or replace the one with its first offset."""
         first, length, time_ms = run.first, run.stop - run.first, NEVER if run.cause else run.due_ms

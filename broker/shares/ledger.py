@@ -60,7 +60,7 @@ class Ledger:
         self._changed: dict[int, Run | None] = {}
         self._counts = counts
         while self.waiting.earliest_ms == 0:
-            self._wake_earliest()
+            self._wake(self.waiting.earliest())
 
     def _place(self, run: Run) -> None:
         self._changed[run.first] = run
@@ -131,8 +131,11 @@ class Ledger:
         insort(self.locks.setdefault(member, []), Lock(run.first, until_ms, counts))
         self.locked_records += run.stop - run.first
 
-    def reclaim(self, member: str, first: int, stop: int, until_ms: int) -> None:
-        """Lock those of these records that are ready, for a member that has them from an earlier delivery."""
+    def reclaim(self, member: str, first: int, stop: int, until_ms: int, wall_ms: int) -> None:
+        """Lock those of these records that are ready or due, for a member that has them from an earlier delivery."""
+        for run in self.waiting.between(first, stop):
+            if not run.cause and run.due_ms <= wall_ms:
+                self._wake(run)
         self._ready.sort()  # it is still a heap
         span = slice(self._cut_ready(first), self._cut_ready(stop))
         for offset in self._ready[span]:
@@ -239,10 +242,9 @@ class Ledger:
         if self.next_due_ms() is None:
             return
         while self.waiting.earliest_ms <= wall_ms and len(self._ready) < RUNS_PER_STEP:
-            self._wake_earliest()
+            self._wake(self.waiting.earliest())
 
-    def _wake_earliest(self) -> None:
-        run = self.waiting.earliest()
+    def _wake(self, run: Run) -> None:
         self.waiting.pop(run.first)
         self.runs[run.first] = run
         heappush(self._ready, run.first)

@@ -264,9 +264,8 @@ class Queue:
             return
         self._awaits_holders()
         self._admit_below(missing[-1].stop, settings)
-        ledger.end_delays(context.wall_time_ms())
         for first, stop, _ in missing:
-            ledger.reclaim(member, first, stop, context.clock.now_ms() + settings.lock_ms)
+            ledger.reclaim(member, first, stop, context.clock.now_ms() + settings.lock_ms, context.wall_time_ms())
         self._arm()
 
     def _admit_below(self, stop: int, settings: ShareSettings) -> None:

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from broker.shares.holds import HOLD_HEADER
+from broker.shares.ledger import RUNS_PER_STEP
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict
 from tests.examples import examples
@@ -73,6 +74,26 @@ def test_a_worker_takes_its_locks_to_a_new_leader_that_has_never_heard_of_them()
     assert other.fetch(max_wait_ms=2 * RECLAIM_MS) == {1: 1}
     holder.die()
     assert other.fetch() == {3: 2}
+
+
+def test_a_lock_is_reclaimed_behind_a_backlog_of_delayed_jobs():
+    bench = queue(1)
+    count = RUNS_PER_STEP + 20
+    due_ms = bench.wall_ms + 5_000
+    bench.produce(count, headers={place: [(HOLD_HEADER, b"%d" % (due_ms + place))] for place in range(count)})
+    holder = Worker(bench, "a")
+    assert holder.fetch() == {0: 1}
+    assert not holder.say(0, Verdict.ACCEPT)
+    bench.wait(6_000)
+    held = {}
+    while len(held) < count:
+        held |= holder.fetch()
+    bench.restart()
+    holder = Worker(bench, "a")
+    assert not holder.say(count, Verdict.RENEW)
+    assert not holder.say(count - 1, Verdict.ACCEPT)
+    jobs = bench.jobs()
+    assert (jobs.unfinished, jobs.locked) == (count - 1, 1)
 
 
 def test_other_members_neither_wait_nor_reclaim():
