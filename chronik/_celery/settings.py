@@ -20,6 +20,7 @@ SCHEME, TLS_SCHEME = "chronik", "chroniks"
 PORT = 9092
 TIMEOUT_S = 10.0
 NAMESPACE = "celery"
+CLIENT_ID = "celery"
 NAME_CHARACTERS_MAX = 150
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _TLS_OPTIONS = ("ca_certs", "certfile", "keyfile", "password", "cert_reqs", "check_hostname")
@@ -81,7 +82,7 @@ class Settings:
     timeout_s: float
 
     def client(self, seconds: float | None = None) -> Client:
-        return Client(self.servers, seconds or self.timeout_s, access=self.access)
+        return Client(self.servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID)
 
 
 def read_settings(connection: Any) -> Settings:

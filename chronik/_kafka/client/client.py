@@ -38,7 +38,7 @@ def parse_servers(text: str) -> list[tuple[str, int]]:
 
 class Client:
     """A context manager. `seconds` limits each response, and the retries of one request. `hosts`, `ports`: of brokers, by node id, instead of those
-    that they advertise."""
+    that they advertise. `client_id`: its name in groups and quotas."""
 
     def __init__(
         self,
@@ -47,11 +47,13 @@ class Client:
         hosts: Mapping[int, str] | None = None,
         access: Access = OPEN,
         ports: Mapping[int, int] | None = None,
+        client_id: str = "kraft-ctl",
     ) -> None:
         self._servers = list(servers)
         self._hosts = hosts or {}
         self._ports = ports or {}
         self._access = access
+        self._client_id = client_id
         self.seconds = seconds
         self._connections: dict[tuple[str, int], Connection] = {}
         self.brokers: dict[int, tuple[str, int]] = {}
@@ -60,7 +62,7 @@ class Client:
 
     def another(self) -> Client:
         """A client of the same cluster with the same login, for another thread."""
-        return Client(self._servers, self.seconds, self._hosts, self._access, self._ports)
+        return Client(self._servers, self.seconds, self._hosts, self._access, self._ports, self._client_id)
 
     @property
     def access(self) -> Access:
@@ -83,7 +85,7 @@ class Client:
         return found
 
     def _open(self, address: tuple[str, int]) -> Connection:
-        return Connection(*address, self.seconds, access=self._access)
+        return Connection(*address, self.seconds, self._client_id, self._access)
 
     def any(self) -> Connection:
         """A connection to the first broker that responds. Raises UnreachableError with the reason of each."""
