@@ -29,6 +29,8 @@ def test_pages_agree_with_a_dictionary(seed, monkeypatch):
         assert (list(table), len(table), list(table.dead_runs()), table.first_offset) == (runs, len(runs), dead, min(plain, default=NEVER))
         sums = [sum(run.stop - run.first for run in part) for part in (runs, dead, [run for run in alive if run.due_ms <= 9])]
         assert [table.records, table.dead, table.due_records(9)] == sums
+        low, high = step % 600, step % 600 + step % 97 + 1
+        assert table.between(low, high) == [run for run in runs if run.stop > low and run.first < high]
         assert table.earliest() == min(alive, key=lambda run: run.due_ms) if alive else table.earliest_ms == NEVER
 
 
