@@ -6,7 +6,7 @@ Dates and times stay numbers here. A union of several types is a struct with a f
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from decimal import Decimal
 from struct import Struct
 from struct import error as StructError
@@ -55,10 +55,13 @@ class Compiled(NamedTuple):
 
 
 class AvroSchema:
-    """`references`: the documents that define types for `document`, each after those that it needs. Raises ValueError."""
+    """`references`: the documents that define types for `document`, each after those that it needs. Raises ValueError.
 
-    def __init__(self, document: Any, references: Iterable[Any]) -> None:
-        compiler = _Compiler()
+    `unions`: the places that have a union of several types, such as "Order.payment", or "Order.items[]" for the items of an array or map.
+    """
+
+    def __init__(self, document: Any, references: Collection[Any], unions: frozenset[str] = frozenset()) -> None:
+        compiler = _Compiler(unions)
         try:
             for other in references:
                 compiler.compile(other, "", ())
@@ -66,6 +69,13 @@ class AvroSchema:
         except (LookupError, TypeError, AttributeError, RecursionError) as error:
             raise ValueError(f"it is not an Avro schema ({error!r})") from None
         self._is_bytes = document in ("bytes", {"type": "bytes"})
+        self._document = document
+        self._references = references
+        self.unions = frozenset(compiler.unions)
+
+    def with_unions(self, unions: frozenset[str]) -> AvroSchema:
+        """Reads a single type at these places as a branch, so that its values are where those of a version with the union are."""
+        return self if unions <= self.unions else AvroSchema(self._document, self._references, unions)
 
     def decoder(self, wanted: Collection[str] | None) -> Callable[[bytes], Any]:
         """Avro has no way to skip a field without reading it."""
@@ -87,31 +97,40 @@ class AvroSchema:
 
 
 class _Compiler:
-    def __init__(self) -> None:
+    def __init__(self, unions: frozenset[str]) -> None:
+        self.unions = set(unions)
+        self._given_unions = unions
         self._named: dict[str, Compiled] = {}
         self._sizes: dict[str, int] = {}
         self._types = 0  # with those of a named type at each use, because Arrow spells them out
 
-    def compile(self, schema: Any, namespace: str, around: tuple[str, ...]) -> Compiled:
-        """`around`: the names of the records that contain this type."""
+    def compile(self, schema: Any, namespace: str, around: tuple[str, ...], place: str = "") -> Compiled:
+        """`around`: the names of the records that contain this type. `place`: see `AvroSchema`; the whole value has none."""
         self._count(1)
         if isinstance(schema, list):
-            return self._union(schema, namespace, around)
+            return self._union(schema, namespace, around, place)
         if isinstance(schema, str):
             return _primitive(schema) if schema in _PRIMITIVES else self._use(self._full_name(schema, namespace, around), around)
         kind = schema["type"]
         if kind in _NAMED:
             return self._define(schema, namespace, around)
         if kind == "array":
-            item = self.compile(schema["items"], namespace, around)
+            item = self._compile_at(f"{place}[]", schema["items"], namespace, around)
             return Compiled(pa.list_(item.type), _array_reader(item.read))
         if kind == "map":
-            item = self.compile(schema["values"], namespace, around)
+            item = self._compile_at(f"{place}[]", schema["values"], namespace, around)
             return Compiled(pa.map_(pa.string(), item.type), _map_reader(item.read))
         if kind == "bytes":
             return _maybe_decimal(schema, _primitive("bytes"))
         plain = self.compile(kind, namespace, around)
         return plain._replace(type=_TIMES.get((str(kind), str(schema.get("logicalType"))), plain.type))
+
+    def _compile_at(self, place: str, schema: Any, namespace: str, around: tuple[str, ...]) -> Compiled:
+        compiled = self.compile(schema, namespace, around, place)
+        if place not in self._given_unions or isinstance(schema, list) or compiled.type == NULL:
+            return compiled
+        name = _branch_names({0: schema})[0]
+        return Compiled(pa.struct({name: compiled.type}), _in_field(name, compiled.read))
 
     def _count(self, types: int) -> None:
         self._types += types
@@ -138,7 +157,8 @@ class _Compiler:
         elif schema["type"] == "fixed":
             compiled = _maybe_decimal(schema, Compiled(pa.binary(), _fixed_reader(int(schema["size"]))))
         else:
-            fields = {one["name"]: self.compile(one["type"], name.rpartition(".")[0], (*around, name)) for one in schema["fields"]}
+            space, _, short = name.rpartition(".")
+            fields = {one["name"]: self._compile_at(f"{short}.{one['name']}", one["type"], space, (*around, name)) for one in schema["fields"]}
             flat = {name: one.flat for name, one in fields.items() if one.flat is not None}
             kind = pa.struct({name: one.type for name, one in fields.items()})
             compiled = Compiled(kind, _record_reader(fields), flat_fields=flat if len(flat) == len(fields) else None)
@@ -146,14 +166,16 @@ class _Compiler:
         self._sizes[name] = self._types - before
         return self._named[name]
 
-    def _union(self, schemas: list[Any], namespace: str, around: tuple[str, ...]) -> Compiled:
-        branches = [self.compile(one, namespace, around) for one in schemas]
+    def _union(self, schemas: list[Any], namespace: str, around: tuple[str, ...], place: str) -> Compiled:
+        branches = [self.compile(one, namespace, around, place) for one in schemas]
         filled = {index: one for index, one in enumerate(branches) if one.type != NULL}
-        if len(filled) <= 1:
+        if not filled or (len(filled) == 1 and place not in self._given_unions):
             index, only = next(iter(filled.items()), (0, _primitive("null")))
             is_flat = len(branches) == 2 and only.flat is not None and only.flat.null_branch is None
             flat = only.flat._replace(null_branch=1 - index) if only.flat and is_flat else None
             return Compiled(only.type, _union_reader([one.read for one in branches]), flat)
+        if place:
+            self.unions.add(place)
         names = _branch_names({index: schemas[index] for index in filled})
         reads = [_in_field(names[index], one.read) if index in filled else one.read for index, one in enumerate(branches)]
         return Compiled(pa.struct({names[index]: one.type for index, one in filled.items()}), _union_reader(reads))

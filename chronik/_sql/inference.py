@@ -99,7 +99,7 @@ class Inference:
         is_declared = bool(declared) and self._part == "value"
         writers = [*declared, *self._seen]
         if writers and (is_enough or is_declared):
-            return Form(settled(self._type_of(writers)), is_decoded=True)
+            return Form(settled(self._type_of(self._writers.align(writers))), is_decoded=True)
         seems_framed = self._failure and 2 * self._framed >= self._count
         note = f"the {self._part}s of {self._topic} are shown as bytes, although they seem to have a schema. Of the first: {self._failure}"
         return Form(pa.string() if self._is_text else pa.binary(), is_decoded=False, note=note if seems_framed else "")

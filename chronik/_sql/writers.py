@@ -44,6 +44,8 @@ class Writers:
         self._find = lru_cache(SCHEMAS_MAX)(self._load)
         self._version = lru_cache(SCHEMAS_MAX)(lambda subject, version: self._ask(link.source.version, subject, version))
         self.message = lru_cache(SCHEMAS_MAX)(ProtobufSchema.message)
+        self._with_unions = lru_cache(SCHEMAS_MAX)(AvroSchema.with_unions)
+        self._unions: frozenset[str] = frozenset()
         self._was_reached = False
 
     def by_id(self, schema_id: bytes) -> Parsed:
@@ -51,7 +53,12 @@ class Writers:
         found = self._find(schema_id)
         if isinstance(found, str):
             raise ValueError(found)
-        return found
+        return self._with_unions(found, self._unions) if isinstance(found, AvroSchema) else found
+
+    def align(self, writers: list[Writer]) -> list[Writer]:
+        """Where one of `writers` has an Avro union, all get one, and so does what `by_id` returns from now on."""
+        self._unions = self._unions.union(*(one.unions for one in writers if isinstance(one, AvroSchema)))
+        return [self._with_unions(one, self._unions) if isinstance(one, AvroSchema) else one for one in writers]
 
     def of_subject(self, subject: str) -> list[Parsed]:
         """All versions that are valid, from the oldest."""
@@ -89,7 +96,7 @@ class Writers:
         decode = json_values.decoder().decode
         documents = {name: decode(text) for name, text in texts.items()}
         if schema.kind == "AVRO":
-            return AvroSchema(decode(schema.text), documents.values())
+            return AvroSchema(decode(schema.text), list(documents.values()))
         if schema.kind == "JSON":
             return JsonSchema(decode(schema.text), documents)
         raise ValueError(f"the format {schema.kind} is not supported")

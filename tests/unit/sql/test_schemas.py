@@ -157,3 +157,19 @@ def test_without_a_registry_values_are_bytes_and_the_query_says_so(source):
     kind = "unreachable"
     with pytest.raises(SqlError, match="no registry here"):
         source.rows("from t")
+
+
+@pytest.mark.parametrize("sample", [2, None])
+def test_a_type_that_later_joins_a_union_is_found_in_its_branch(source, sample):
+    card = record("Card", number="string")
+    cash = record("Cash", cents="long")
+    old = record(payment=["null", card], code="string", tags={"type": "array", "items": "long"})
+    new = record(payment=["null", card, cash], code=["string", "long"], tags={"type": "array", "items": ["long", "string"]})
+    write(source, "AVRO", old, {"payment": {"number": "1"}, "code": "a", "tags": [1]}, {"payment": None, "code": "b", "tags": []})
+    write(source, "AVRO", new, {"payment": {"number": "2"}, "code": "c", "tags": [2]}, {"payment": {"cents": 5}, "code": 7, "tags": ["x"]})
+    assert source.rows("select payment.Card.number, payment.Cash.cents, code.string, tags[1].long, _error from t", sample=sample) == [
+        ("1", None, "a", 1, None),
+        (None, None, "b", None, None),
+        ("2", None, "c", 2, None),
+        (None, 5, None, None, None),
+    ]
