@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from chronik._sql import flat_avro
 from chronik._sql.arrays import Problems, convert, only_objects, own_type, unknown_fields
-from chronik._sql.decoding import Group, Part, decode, split_by_schema
+from chronik._sql.decoding import Group, Part, decode, maybe_json_lines, split_by_schema
 from chronik._sql.inference import Form
 from chronik._sql.json_values import are_rows, columns_of
 from chronik._sql.records import Records, read_headers
@@ -72,6 +72,9 @@ class Columns:
         return Converted(pa.RecordBatch.from_arrays(found, schema=pa.schema(map(self.schema.field, names))), errors)
 
     def _groups(self, records: Records, part: Part, wanted: Collection[str] | None, problems: Problems) -> list[Group]:
+        lines = maybe_json_lines(records, wanted) if part == "value" else None
+        if lines is not None:
+            return [lines]
         return [group for framed in split_by_schema(records, part) for group in decode(self._writers, framed, wanted, problems)]
 
     def _whole(self, records: Records, part: Part, form: Form, problems: Problems) -> pa.Array:

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Literal, NamedTuple
 
+from chronik._sql import json_values
 from chronik._sql.arrays import Problems
 from chronik._sql.json_schema import JsonSchema
 from chronik._sql.json_values import DECODE_ERRORS, are_rows
@@ -72,6 +73,21 @@ def _ids_in_headers(records: Records, name: str) -> dict[int, tuple[bytes, bytes
             if 0 < size <= len(header):
                 found[index] = header[:size], header[size:]
     return found
+
+
+def maybe_json_lines(records: Records, wanted: Collection[str] | None) -> Group | None:
+    """The fast way for a chunk whose values are all JSON objects without a schema: they are decoded as the lines of one text.
+
+    In valid JSON, "}", a line break and "{" can only lie between two values. So with as many values as records, each record is one of them.
+    """
+    text = records.values_as_lines(b"{", b"}")
+    if text is None or _ids_in_headers(records, "__value_schema_id"):
+        return None
+    try:
+        values = json_values.decoder(None if wanted is None else frozenset(wanted)).decode_lines(text)
+    except DECODE_ERRORS:
+        return None
+    return Group(PLAIN_JSON, range(len(values)), values) if len(values) == len(records) else None
 
 
 def decode(writers: Writers, framed: Framed, wanted: Collection[str] | None, problems: Problems) -> Iterator[Group]:

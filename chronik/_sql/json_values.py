@@ -7,8 +7,8 @@ import re
 from base64 import b64encode
 from collections.abc import Collection, Sequence
 from decimal import Decimal
-from functools import lru_cache
-from operator import attrgetter
+from functools import lru_cache, reduce
+from operator import iadd
 from typing import Any
 
 import msgspec
@@ -42,7 +42,8 @@ def are_rows(values: Sequence[Any]) -> bool:
 
 def columns_of(rows: Sequence[Row], fields: Collection[str]) -> dict[str, list[Any]]:
     """`fields`: those of the decoder."""
-    return {name: list(map(attrgetter(f"field_{index}"), rows)) for index, name in enumerate(sorted(fields))}
+    cells: list[Any] = reduce(iadd, map(msgspec.structs.astuple, rows), [])  # a third of the time of one pass for each field
+    return {name: cells[index :: len(fields)] for index, name in enumerate(sorted(fields))}
 
 
 def number_of(value: int | Literal) -> Decimal:

@@ -72,6 +72,20 @@ class Records:
         """Cursors at the starts of the values, and the ends of these."""
         return Cursors(self._data, self._places["value_start"]), self._places["value_end"]
 
+    def values_as_lines(self, first: bytes, last: bytes) -> memoryview | None:
+        """The values with line breaks between them. None unless all are UTF-8, begin with `first` and end with `last`."""
+        cursors, ends = self.at_values()
+        try:
+            if self.are_tombstones.true_count or cursors.first_byte() != first[0]:
+                return None
+            values = cursors.read_bytes(pc.subtract(ends, cursors.at))
+            if pc.starts_with(values, first).false_count or pc.ends_with(values, last).false_count:
+                return None
+            lines = pc.binary_join(pa.ListArray.from_arrays([0, len(values)], values), b"\n").cast(pa.string())
+        except (ValueError, IndexError):
+            return None
+        return memoryview(lines[0].as_buffer())
+
     def may_contain(self, text: bytes) -> bool:
         return text in self._data
 

@@ -13,7 +13,7 @@ from chronik._kafka.client import exact_json
 from chronik._kafka.records.batch import LOG_APPEND_TIME_BIT
 from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.reader import Record, RecordError, read_batch
-from chronik._sql import flat_avro
+from chronik._sql import columns, flat_avro
 from chronik._sql.link import Link
 from chronik._sql.records import BatchError, Chunk, read_headers
 from chronik._sql.report import Report
@@ -283,6 +283,38 @@ def test_a_row_of_json_is_exact_or_has_an_error(seed):
             is_exact = exact({name: row[name] for name in kind.names}, kind) == wanted
             assert is_exact == (row["_error"] is None), (text, row)
             assert is_exact or (sample is not None and row["_raw"]["value"] == data), (text, row)
+
+
+IRREGULAR = [
+    [None],
+    [b""],
+    [b'{"a":1}{"a":2}'],
+    [b'{"a":1}\n{"a":2}', b'{"b":{"c":1}', b'{"a":3}}'],
+    [b'{"a":1}\n{"a":2}', b'{"b":"}', b'{"}'],
+    [b'{"a":1}\n{"a":2}', b'{"b":', b"{}}"],
+    [b'{"a":1,"b":"\xff"}'],
+    [b'{"a":1,"b":"\xed\xa0\x80"}'],
+    [b'{"a":1,"b":NaN}'],
+    [b'{"a":1,\n"a":2}'],
+]
+
+
+@pytest.mark.parametrize("seed", range(examples(200)))
+def test_json_is_read_in_lines_as_value_by_value(seed, monkeypatch):
+    rng = random.Random(seed)
+    source = MemorySource()
+    makers = {name: json_maker(rng) for name in "ab"}
+    datas = [("{" + ",".join(f'"{name}":{make()}' for name, make in makers.items()) + "}").encode() for _ in range(20)]
+    irregular = IRREGULAR[seed // 2 % len(IRREGULAR)] if seed % 2 else []
+    at = rng.randrange(len(datas) + 1)
+    source.produce("t", *datas[:at], *irregular, *datas[at:])
+    results = []
+    read = columns.maybe_json_lines
+    monkeypatch.setattr(columns, "maybe_json_lines", lambda *arguments: results.append(read(*arguments)) or results[-1])
+    fast = [scan(source, names, sample=6).to_pylist() for names in (None, ["a"], ["b", "a"])]
+    assert irregular or results[0] is not None
+    monkeypatch.setattr(columns, "maybe_json_lines", lambda *_: None)
+    assert fast == [scan(source, names, sample=6).to_pylist() for names in (None, ["a"], ["b", "a"])]
 
 
 # -- push-down ----------------------------------------------------------------------------------------------------
