@@ -14,6 +14,8 @@ from chronik._kafka.sharing import CLOSE, EPOCH_MAX
 from wal.entry import GroupId
 
 WATCH_MS = 250
+RECONNECT_MS = 1_000
+"""A worker that prefetches keeps its locks for this long after its connection has ended."""
 PARTITIONS_MAX = 100_000
 """In all sessions of a node."""
 
@@ -21,10 +23,10 @@ PARTITIONS_MAX = 100_000
 class Session:
     """`epoch`: that of the next request. `partitions`: in the order of their turns. `holding`: where the member may have locks.
 
-    `prefetches`: its last fetch had the mode PREFETCH.
+    `prefetches`: its last fetch had the mode PREFETCH. `away_ms`: for how long its connection has been closed.
     """
 
-    __slots__ = ("connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches")
+    __slots__ = ("away_ms", "connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches")
 
     def __init__(self, group: str, member: str, connection: ClientConnection) -> None:
         self.group = group
@@ -33,6 +35,7 @@ class Session:
         self.epoch = 1
         self.ended = False
         self.prefetches = False
+        self.away_ms = 0
         self.partitions: dict[GroupId, None] = {}
         self.holding: dict[GroupId, None] = {}
 
@@ -49,11 +52,11 @@ class Sessions:
         return len(self._sessions)
 
     def open(self, group: str, member: str, connection: ClientConnection) -> Session:
-        """On the same connection, it keeps the locks of the session that it replaces. Raises KafkaError."""
+        """On the same connection, or for a worker that prefetches, it keeps the locks of the session that it replaces. Raises KafkaError."""
         check_ids(group, member)
         session = Session(group, member, connection)
         if (old := self._sessions.get((group, member))) is not None:
-            if old.connection is connection:
+            if old.connection is connection or old.prefetches:
                 session.holding, old.holding = old.holding, {}
             self.end(old)
         elif len(self) >= int_setting(self._context.broker_settings, "group.share.max.share.sessions"):
@@ -73,6 +76,7 @@ class Sessions:
         session.epoch = session.epoch % EPOCH_MAX + 1
         if session.connection.closed:
             session.connection = connection
+            session.away_ms = 0
         return session
 
     def update(self, session: Session, added: Iterable[GroupId], forgotten: Iterable[GroupId]) -> None:
@@ -103,4 +107,7 @@ class Sessions:
         self._watching = False
         self._watch()
         for session in [one for one in self._sessions.values() if one.connection.closed]:
-            self.end(session)
+            if session.prefetches and session.away_ms < RECONNECT_MS:
+                session.away_ms += WATCH_MS
+            else:
+                self.end(session)

@@ -9,7 +9,7 @@ from collections import deque
 from chronik._celery import log
 from chronik._celery.envelope import Envelope
 from chronik._celery.publishing import Publisher
-from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.errors import RefusedError, UnreachableError, without_flags
 
 WAITING_MAX = 10_000
 """Older events are dropped while the cluster cannot be reached."""
@@ -60,7 +60,7 @@ class EventSender:
                 self._is_failing = False
             except (RefusedError, UnreachableError, OSError, TypeError, ValueError) as error:
                 if not self._is_failing:
-                    log.warning("Events are dropped: %s", error)
+                    log.warning("Events are dropped: %s", without_flags(error))
                 self._is_failing = True
             with self._changed:
                 self._changed.wait_for(lambda: self._is_ending, GATHER_S)

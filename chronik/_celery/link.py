@@ -21,7 +21,7 @@ from chronik._celery.routing import Declared
 from chronik._celery.settings import Settings
 from chronik._kafka.client.bell import Bell
 from chronik._kafka.client.connection import UnsupportedApiError
-from chronik._kafka.client.errors import DENIED, RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.errors import DENIED, RefusedError, UnreachableError, is_temporary, without_flags
 from chronik._kafka.client.share_consumer import ShareConsumer
 from chronik._kafka.errors import ErrorCode
 
@@ -45,7 +45,7 @@ def translated() -> Iterator[None]:
         advice = "; see docs/guides/celery.md#rights" if error.code in DENIED else ""
         raise FinalError(f"{error}{advice}") from error
     except (UnreachableError, OSError) as error:
-        raise RecoverableConnectionError(str(error).partition("; start the cluster")[0]) from error
+        raise RecoverableConnectionError(without_flags(error)) from error
     except (NoQueueError, UnsupportedApiError) as error:
         raise FinalError(str(error)) from error
 

@@ -35,6 +35,8 @@ class SettingWarning(UserWarning):
 
 
 _warned: set[str] = set()
+_silent: set[tuple[str, int]] = set()
+"""Of the process, because kombu makes a new connection for each retry."""
 
 
 def warn_once(text: str) -> None:
@@ -82,7 +84,7 @@ class Settings:
     timeout_s: float
 
     def client(self, seconds: float | None = None) -> Client:
-        return Client(self.servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID)
+        return Client(self.servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID, silent=_silent)
 
 
 def read_settings(connection: Any) -> Settings:

@@ -15,6 +15,7 @@ from chronik._celery import settings as celery_settings
 from chronik._celery.settings import SettingWarning
 from chronik._kafka.client import topics
 from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.errors import UnreachableError
 from tests.integration.shop.workers import PATIENCE_S, Shop
 
 
@@ -181,6 +182,20 @@ def test_delay_raises_when_the_task_cannot_be_stored(kafka, tmp_path):
         kafka.kill(1)
         with pytest.raises(OperationalError, match="no broker can be reached"):
             shop.send("work", "no broker")
+
+
+def test_a_server_that_has_timed_out_is_tried_last(shared_kafka):
+    silent = set()
+    with socket.create_server(("127.0.0.1", 0)) as hanging:
+        servers = [hanging.getsockname(), *parse_servers(shared_kafka.bootstrap_servers)]
+        with Client(servers[:1], 0.2, silent=silent) as impatient, pytest.raises(UnreachableError):
+            impatient.metadata([])
+        hanging.accept()[0].close()
+        with Client(servers, PATIENCE_S, silent=silent) as client:
+            assert client.metadata([]).brokers
+        hanging.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            hanging.accept()
 
 
 @pytest.mark.chronik(users={"web": "p@ss/word", "other": "secret"}, acls=True, tls=True)

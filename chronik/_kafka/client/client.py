@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Self, TypeVar
 
 from chronik._kafka.client.connection import OPEN, Connection, UnansweredError
-from chronik._kafka.client.errors import RETRIABLE, RefusedError, UnknownResultError, UnreachableError, check
+from chronik._kafka.client.errors import RETRIABLE, START_ADVICE, RefusedError, UnknownResultError, UnreachableError, check
 from chronik._kafka.client.login import Access
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
@@ -38,7 +38,7 @@ def parse_servers(text: str) -> list[tuple[str, int]]:
 
 class Client:
     """A context manager. `seconds` limits each response, and the retries of one request. `hosts`, `ports`: of brokers, by node id, instead of those
-    that they advertise. `client_id`: its name in groups and quotas."""
+    that they advertise. `client_id`: its name in groups and quotas. `silent`: addresses that have timed out, and are tried last."""
 
     def __init__(
         self,
@@ -48,6 +48,7 @@ class Client:
         access: Access = OPEN,
         ports: Mapping[int, int] | None = None,
         client_id: str = "kraft-ctl",
+        silent: set[tuple[str, int]] | None = None,
     ) -> None:
         self._servers = list(servers)
         self._hosts = hosts or {}
@@ -56,13 +57,14 @@ class Client:
         self._client_id = client_id
         self.seconds = seconds
         self._connections: dict[tuple[str, int], Connection] = {}
+        self._silent = set() if silent is None else silent
         self.brokers: dict[int, tuple[str, int]] = {}
         """Addresses by node id, from the last metadata."""
         self.cluster_id: str | None = None
 
     def another(self) -> Client:
         """A client of the same cluster with the same login, for another thread."""
-        return Client(self._servers, self.seconds, self._hosts, self._access, self._ports, self._client_id)
+        return Client(self._servers, self.seconds, self._hosts, self._access, self._ports, self._client_id, self._silent)
 
     @property
     def access(self) -> Access:
@@ -92,15 +94,18 @@ class Client:
         if self._connections:
             return next(iter(self._connections.values()))
         reasons = []
-        for address in dict.fromkeys((*self._servers, *self.brokers.values())):
+        for address in sorted(dict.fromkeys((*self._servers, *self.brokers.values())), key=self._silent.__contains__):
             try:
                 connection = self._connect(address)
                 connection.versions()
+                self._silent.discard(address)
                 return connection
             except OSError as error:
+                if isinstance(error, TimeoutError):
+                    self._silent.add(address)
                 self.forget()
                 reasons.append(f"{address[0]}:{address[1]}: {error.strerror or error}")
-        raise UnreachableError(f"no broker can be reached ({'; '.join(reasons)}); start the cluster, or name others with --bootstrap-server")
+        raise UnreachableError(f"no broker can be reached ({'; '.join(reasons)}){START_ADVICE}")
 
     def broker(self, node_id: int) -> Connection:
         """A connection to a broker of the last metadata."""
@@ -112,7 +117,9 @@ class Client:
 
     def forget(self) -> None:
         """Close all connections. The next request opens new ones, perhaps to other brokers."""
-        for connection in self._connections.values():
+        for address, connection in self._connections.items():
+            if connection.has_timed_out:
+                self._silent.add(address)
             connection.close()
         self._connections.clear()
 

@@ -40,6 +40,7 @@ class Connection:
         self._socket = connected or socket.create_connection((host, port), seconds)
         if connected is None:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.has_timed_out = False
         self._throttled_s = 0.0  # when the last request was sent
         try:
             if access.tls is not None:
@@ -120,6 +121,7 @@ class Connection:
             try:
                 count = self._socket.recv_into(view[filled:])
             except TimeoutError as error:
+                self.has_timed_out = True
                 why = f"; a quota delays this client by {self._throttled_s:.1f} s" if self._throttled_s else ""
                 raise UnansweredError(f"{self.address} did not respond in {self._socket.gettimeout():g} s{why}") from error
             except OSError as error:

@@ -71,6 +71,14 @@ class ConsumerStateError(Exception):
     """The subscription, assignment or membership of a consumer does not allow the request."""
 
 
+START_ADVICE = "; start the cluster, or name others with --bootstrap-server"
+
+
+def without_flags(error: Exception) -> str:
+    """Its text for a program that is not `kraft-ctl`."""
+    return str(error).removesuffix(START_ADVICE)
+
+
 def is_temporary(error: Exception) -> bool:
     """Whether a request that may be repeated can succeed later, without anybody's help."""
     if isinstance(error, RefusedError):

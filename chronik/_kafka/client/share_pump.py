@@ -17,7 +17,7 @@ from uuid import uuid4
 from chronik._kafka.client.bell import Bell
 from chronik._kafka.client.client import RETRY_S, Client
 from chronik._kafka.client.connection import Connection
-from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary, without_flags
 from chronik._kafka.client.lane import Lane
 from chronik._kafka.client.share_holdings import Holdings, Job, Source
 from chronik._kafka.client.share_membership import Prepare, ShareMembership
@@ -301,4 +301,4 @@ class SharePump:
         self._warn_at_s = {text: at_s for text, at_s in self._warn_at_s.items() if at_s > now_s}
         if str(error) not in self._warn_at_s:
             self._warn_at_s[str(error)] = now_s + WARN_EVERY_S
-            self._log.warning("%s. Trying again", str(error).rstrip("."))
+            self._log.warning("%s. Trying again", without_flags(error).rstrip("."))

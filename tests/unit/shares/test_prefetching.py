@@ -7,6 +7,7 @@ import pytest
 
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.ledger import RUNS_PER_STEP
+from broker.shares.sessions import RECONNECT_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict
 from tests.examples import examples
@@ -33,7 +34,7 @@ class Worker(Member):
 
     def die(self):
         self.wire.close()
-        self.bench.wait(300)
+        self.bench.wait(RECONNECT_MS + 400)
 
 
 def queue(count, **options):
@@ -94,6 +95,18 @@ def test_a_lock_is_reclaimed_behind_a_backlog_of_delayed_jobs():
     assert not holder.say(count - 1, Verdict.ACCEPT)
     jobs = bench.jobs()
     assert (jobs.unfinished, jobs.locked) == (count - 1, 1)
+
+
+def test_a_worker_that_connects_again_at_once_keeps_its_locks():
+    bench = queue(1)
+    first, other = Worker(bench, "a"), Worker(bench, "b")
+    assert first.fetch() == {0: 1}
+    first.wire.close()
+    assert not other.fetch(max_wait_ms=RECONNECT_MS // 2)
+    again = Worker(bench, "a")
+    assert not other.fetch(max_wait_ms=3 * RECONNECT_MS)
+    again.die()
+    assert other.fetch() == {0: 2}
 
 
 def test_other_members_neither_wait_nor_reclaim():
