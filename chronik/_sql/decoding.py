@@ -138,8 +138,16 @@ def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes],
             values.append(decoder(body.removeprefix(BOM_UTF8) if is_json else body))
             decoded.append(index)
         except DECODE_ERRORS as error:
-            problems[index] = ": it is not a JSON object" if writer is PLAIN_JSON else f": {error}"
+            problems[index] = _why_not_json(body, error) if writer is PLAIN_JSON else f": {error}"
     return _only_objects(Group(writer, decoded, values), problems)
+
+
+def _why_not_json(body: bytes, error: Exception) -> str:
+    if not body.lstrip().startswith(b"{"):
+        return ": it is not a JSON object"
+    if b"NaN" in body or b"Infinity" in body:
+        return f": {error}. JSON has no NaN or Infinity, although Python's json.dumps writes them; write null instead"
+    return f": it is not a JSON object: {error}"
 
 
 def _only_objects(group: Group, problems: Problems) -> Group:

@@ -26,7 +26,8 @@ _CONFIG = {"autoinstall_known_extensions": False, "autoload_known_extensions": F
 """A query must not download anything unless it says so."""
 _SETUP = """
 set python_enable_replacements = false;
-create macro header(headers, name) as decode(list_filter(headers, lambda one: one.key = name)[-1].value);
+create macro header(headers, name) as
+    list_transform(list_filter(headers, lambda one: one.key = name), lambda one: coalesce(try(decode(one.value)), one.value::varchar))[-1];
 create macro latest(topic) as table
     from (
         from (from query_table(topic) qualify row_number() over (partition by _partition, _key order by _offset desc) = 1)

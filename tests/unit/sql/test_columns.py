@@ -28,6 +28,17 @@ def test_a_record_has_its_place_key_fields_and_headers(source):
     assert source.warnings == []
 
 
+def test_a_header_that_is_no_text_is_escaped(source):
+    source.produce("t", {"id": 7}, headers=(("h", b"a\xff"), ("text", "é".encode()), ("n", None)))
+    assert source.rows("select header(_headers, 'h'), header(_headers, 'text'), header(_headers, 'n') from t") == [("a\\xFF", "é", None)]
+
+
+def test_the_error_of_a_record_with_nan_names_it(source):
+    in_the_middle(source, {"price": 1}, b'{"price": NaN}')
+    ((error,),) = source.rows("select _error from t where _error is not null")
+    assert "JSON has no NaN" in error
+
+
 @pytest.mark.parametrize(
     ("literals", "wanted", "values"),
     [
