@@ -36,8 +36,13 @@ TOOLS = (
 CLIENT_NEEDS = ("crc32c", "cramjam", "zstandard", "msgspec")
 LEFT_OUT = ("t/integration/test_worker.py::test_run_worker", "t/integration/test_request_backend_down.py")
 """They use neither broker, and try to reach addresses that are not theirs."""
-DIFFERENT = {}
-"""Tests that fail only with Chronik, with the reason."""
+DIFFERENT = {
+    "test_connection_recovery::test_reconnect_cleanup_is_bounded": "it runs only with Redis",
+    "test_connection_recovery::test_cold_shutdown_teardown_is_bounded": "it runs only with Redis",
+    "test_inspect.test_Inspect::test_scheduled": "delayed tasks wait in the broker, so no worker lists them",
+    "test_tasks.test_task_replacement::test_replaced_task_nesting_level_0": "it assumes that `delay()` returns before the worker has the task",
+}
+"""Tests that pass only with Redis, with the reason."""
 
 
 def fetch():
