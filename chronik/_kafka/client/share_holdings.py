@@ -11,8 +11,8 @@ from typing import NamedTuple
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
 
-LINGER_S = 0.005
-"""An acknowledgement waits this long for a fetch that takes it along."""
+GATHER_S = 0.025
+"""An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
 SURPLUS_S = 2.0
 """A record that the owner has not taken after this time goes back, for other members."""
 SUSPECT_DELIVERY = 4
@@ -60,6 +60,7 @@ class Holdings:
         self._taken: set[Job] = set()
         self._last_suspect: Job | None = None
         self._is_owner_away = False
+        self._gathers_until_s = 0.0
 
     # The owner
 
@@ -92,7 +93,7 @@ class Holdings:
         was_half_empty = self.is_half_empty
         self._taken.discard(job)
         job.verdict = verdict
-        self._send(job, now_s + LINGER_S)
+        self._send(job, max(now_s, self._gathers_until_s))
         return not was_due or (self.is_half_empty and not was_half_empty)
 
     @property
@@ -153,7 +154,8 @@ class Holdings:
     def next_due_s(self, sources: Collection[Source]) -> float:
         return min((at_s for source, at_s in self.due_at.items() if source in sources), default=inf)
 
-    def pop_due(self, sources: Collection[Source]) -> list[Job]:
+    def pop_due(self, sources: Collection[Source], now_s: float) -> list[Job]:
+        self._gathers_until_s = now_s + GATHER_S
         jobs: list[Job] = []
         for source in [one for one in self._due if one in sources]:
             jobs += self._due.pop(source)

@@ -204,7 +204,8 @@ class SharePump:
             fetches_now = asked and (due_s == inf or self._holdings.is_half_empty)
             if not fetches_now and now_s < due_s:
                 return due_s
-            said = [(job, self._verdict(job)) for job in self._holdings.pop_due(link.sources)]
+            due = self._holdings.pop_due(link.sources, now_s) if now_s >= due_s else []
+            said = [(job, self._verdict(job)) for job in due]
         together = [one for one in said if not one[0].is_doubtful]
         for one in said:
             if one[0].is_doubtful:
@@ -217,7 +218,7 @@ class SharePump:
             session.fetch(link.fetched, asked, together)
         if said:
             self._on_sent()
-        return self._renew_at_s
+        return self._renew_at_s if said else due_s
 
     def _verdict(self, job: Job) -> Verdict:
         return Verdict.RENEW if job.verdict == Verdict.BEGIN and not self._knows_begin else job.verdict
