@@ -126,7 +126,7 @@ def main() -> None:
     parser.add_argument("--brokers", nargs="+", choices=list(BROKERS), default=list(BROKERS))
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=3)
     parser.add_argument("--rounds", type=int, default=3, help="after one that warms up")
-    parser.add_argument("--tasks", type=int, default=4_000)
+    parser.add_argument("--tasks", type=int, default=2_000)
     parser.add_argument("--callers", type=int, default=4)
     parser.add_argument("--delayed", type=int, default=0, help="number of delayed tasks, such as 1000000")
     options = parser.parse_args()
