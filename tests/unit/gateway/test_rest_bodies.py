@@ -35,7 +35,10 @@ def test_members_may_be_cut_anywhere(seed):
     assert max(map(len, pieces)) <= INFLATED_PIECE_BYTES
 
 
-@pytest.mark.parametrize("data", [b'{"records": []}', gzip.compress(b"{}")[:-1], gzip.compress(b"{}") + b"{}", gzip.compress(b"{}")[:-8] + bytes(8)])
+@pytest.mark.parametrize(
+    "data",
+    [b'{"records": []}', gzip.compress(b"{}", mtime=0)[:-1], gzip.compress(b"{}", mtime=0) + b"{}", gzip.compress(b"{}", mtime=0)[:-8] + bytes(8)],
+)
 def test_other_data_is_refused(data):
     with pytest.raises(RestError, match="gzip"):
         inflate(data)
