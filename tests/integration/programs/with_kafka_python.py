@@ -98,7 +98,9 @@ class KafkaPythonReader:
         return rows
 
     def step(self) -> int:
-        rows = self.poll(0.1)
+        # If a join ends between two polls, the library joins again, which starts a rebalance if it leads the group (kafka/coordinator/base.py).
+        joins_as_static_member = self._reading.instance and not self.consumer.assignment()
+        rows = self.poll(10 if joins_as_static_member else 0.1)
         if rows:
             self.commit(next_offsets(rows))
         return len(rows)
