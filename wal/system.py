@@ -391,7 +391,7 @@ def mount_of(directory: str) -> tuple[int, str]:
     mount_id = ""
     if sys.platform == "linux":
         with suppress(OSError):  # no /proc
-            descriptor = os.open(directory, os.O_PATH)
+            descriptor = os.open(directory, getattr(os, "O_PATH", os.O_RDONLY))
             try:
                 with open(f"/proc/self/fdinfo/{descriptor}", encoding="ascii") as info:
                     mount_id = next((line for line in info if line.startswith("mnt_id:")), "")
