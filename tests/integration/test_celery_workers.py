@@ -65,6 +65,8 @@ def test_a_warm_shutdown_ends_the_running_task_and_leaves_the_prefetched_ones(ka
             shop.send("work", number)
         shop.start("first", pool, "--concurrency", "1", *QUIET)
         shop.wait(lambda: shop.notes("start"))
+        inspect = shop.app.control.inspect(["first@shop"], timeout=PATIENCE_S)
+        shop.wait(lambda: inspect.active()["first@shop"])  # before that, Celery's pool would drop the task's result
         shop.workers["first"].terminate()
         shop.wait(lambda: "Warm shutdown" in shop.log("first"))
         (tmp_path / "go").touch()
