@@ -37,6 +37,8 @@ class SettingWarning(UserWarning):
 _warned: set[str] = set()
 _silent: set[tuple[str, int]] = set()
 """Of the process, because kombu makes a new connection for each retry."""
+_known: dict[tuple[tuple[str, int], ...], tuple[tuple[str, int], ...]] = {}
+"""All brokers, by those that a URL names."""
 
 
 def warn_once(text: str) -> None:
@@ -84,7 +86,14 @@ class Settings:
     timeout_s: float
 
     def client(self, seconds: float | None = None) -> Client:
-        return Client(self.servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID, silent=_silent)
+        servers = (*self.servers, *_known.get(self.servers, ()))
+        return Client(servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID, silent=_silent)
+
+    def find_brokers(self) -> None:
+        """Later clients of this process then know all brokers, and so work when those of the URL have died. Raises what `Client` raises."""
+        with self.client() as client:
+            client.metadata([])
+        _known[self.servers] = tuple(client.brokers.values())
 
 
 def read_settings(connection: Any) -> Settings:

@@ -15,7 +15,7 @@ from kombu.transport import base
 
 import chronik
 from chronik._celery.channel import Channel
-from chronik._celery.link import Link
+from chronik._celery.link import Link, translated
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Declared
 from chronik._celery.settings import PORT, SCHEME, read_settings
 
@@ -66,10 +66,10 @@ class Transport(base.Transport):  # type: ignore[misc]
     # The connection
 
     def establish_connection(self) -> Transport:
-        link = Link(read_settings(self.client), self.queues, self.kinds)
-        with link.publisher() as publisher:
-            publisher.client.metadata([])
-        self._link = link
+        settings = read_settings(self.client)
+        with translated():
+            settings.find_brokers()
+        self._link = Link(settings, self.queues, self.kinds)
         return self
 
     def verify_connection(self, connection: Transport) -> bool:

@@ -184,6 +184,19 @@ def test_delay_raises_when_the_task_cannot_be_stored(kafka, tmp_path):
             shop.send("work", "no broker")
 
 
+def test_a_process_goes_on_when_the_only_node_of_its_url_has_died(kafka_cluster):
+    kafka_cluster.wait_for(lambda: kafka_cluster.log(1).count("becomes a voter") == 2, PATIENCE_S)
+    url = kafka_cluster.celery_url().split(";")[0]
+    with Connection(url) as connection:
+        Queue("jobs")(connection.default_channel).declare()
+    kafka_cluster.kill(1)
+    got = []
+    with Connection(url) as connection, connection.Consumer([Queue("jobs")], on_message=got.append):
+        connection.Producer().publish("job", routing_key="jobs", retry=True)
+        drain(connection, lambda: got)
+    assert got[0].payload == "job"
+
+
 def test_a_server_that_has_timed_out_is_tried_last(shared_kafka):
     silent = set()
     with socket.create_server(("127.0.0.1", 0)) as hanging:
