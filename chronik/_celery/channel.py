@@ -14,7 +14,6 @@ from kombu.transport.base import StdChannel
 from chronik._celery.bindings import PRIVATE
 from chronik._celery.envelope import Envelope, from_record
 from chronik._celery.inboxes import Inbox
-from chronik._celery.link import Link
 from chronik._celery.provisioning import ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
@@ -63,12 +62,6 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._unsettled: dict[int, Callable[[Verdict], None]] = {}
         self._consumer: ShareConsumer | None = None
         self._getters: dict[str, ShareConsumer] = {}
-
-    @property
-    def link(self) -> Link:
-        if self.closed:
-            raise RecoverableConnectionError("the channel is closed")
-        return self.connection.link
 
     def close(self) -> None:
         """Messages that are not acknowledged go back to their queues."""

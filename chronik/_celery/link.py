@@ -1,4 +1,4 @@
-"""What one kombu connection has in this process: its sockets, threads and declarations."""
+"""The sockets, threads and declarations of one kombu connection in this process."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from functools import cached_property, partial
 from typing import Any, Protocol
 from uuid import uuid4
 
-from amqp.exceptions import ChannelError, NotFound
+from amqp.exceptions import ChannelError, NotFound, RecoverableConnectionError
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from chronik._celery.link import Link
@@ -65,10 +65,13 @@ class QueueMethods:
     """A part of `Channel`."""
 
     connection: Owner
+    closed: bool
 
     @property
     def link(self) -> Link:
-        raise NotImplementedError
+        if self.closed:
+            raise RecoverableConnectionError("the channel is closed")
+        return self.connection.link
 
     def declared(self, queue: str) -> Declared:
         return self.connection.queues.get(queue) or Declared(queue)

@@ -1,4 +1,4 @@
-"""What the scans of one query found missing."""
+"""Collects the data that the scans of one query could not read."""
 
 from __future__ import annotations
 

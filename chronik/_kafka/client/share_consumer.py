@@ -85,7 +85,7 @@ class ShareConsumer:
         return job
 
     def begin(self, job: Job) -> None:
-        """Let this delivery count, also if the job kills the process at once: returns when the leader has been told, or cannot be."""
+        """Count this delivery as an attempt. Waits up to `BEGIN_S` until the request is sent, because the job may kill the process at once."""
         if job.delivery == 1:
             return  # it counts anyway
         sent = _native("allocate_lock")()
