@@ -32,6 +32,7 @@ from benchmarks.client.job import READ
 from benchmarks.measure import Cost, Meter
 from benchmarks.processes import Children
 from benchmarks.systems.base import System, wait_until
+from benchmarks.systems.security import ADMIN, PREFIX
 
 JOB_SECONDS = 900.0
 LEADERS_PAUSE_SECONDS = 0.1
@@ -82,12 +83,12 @@ class Context:
 
     def create_topic(self, partitions: int, replicas: int | list[int] = 3, settings: Mapping[str, str] | None = None) -> str:
         """Create a topic and wait for its leaders. `replicas`: their number, or the brokers."""
-        name = f"bench-{next(self._topics)}-{partitions}"
+        name = f"{PREFIX}{next(self._topics)}-{partitions}"
         self.create_topics([name], partitions, replicas=replicas, settings=settings)
         return name
 
     def admin(self) -> AdminClient:
-        return AdminClient({"bootstrap.servers": self.system.bootstrap, "log_level": 0})
+        return AdminClient({**self.system.access(ADMIN), "log_level": 0})
 
     def create_topics(
         self, names: Sequence[str], partitions: int, seconds: float = 180, replicas: int | list[int] = 3, settings: Mapping[str, str] | None = None
@@ -128,7 +129,7 @@ class Context:
             return client.phases
 
     def start_job(self, kind: str, **what: Any) -> Client:
-        job = {"kind": kind, "bootstrap": self.system.bootstrap, **what}
+        job = {"kind": kind, "bootstrap": self.system.bootstrap, "access": self.system.access(), **what}
         return Client(self, [sys.executable, "-m", "benchmarks.client", json.dumps(job)])
 
     def external(self, command: Sequence[str], copies: int = 1) -> External:

@@ -14,7 +14,7 @@ IDLE_POLL_SECONDS = 0.1
 
 
 def _reader(job: Job, topic: str, partitions: list[int]) -> Consumer:
-    settings = {**READ, "bootstrap.servers": job.bootstrap, "group.id": topic, "enable.auto.commit": False, "isolation.level": "read_committed"}
+    settings = {**READ, **job.access, "group.id": topic, "enable.auto.commit": False, "isolation.level": "read_committed"}
     consumer = Consumer(settings)
     consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in partitions])
     return consumer
@@ -22,7 +22,7 @@ def _reader(job: Job, topic: str, partitions: list[int]) -> Consumer:
 
 def _fill(job: Job, records: int, size: int) -> None:
     """Each value begins with its number. `_count_wrong` notices a record that was not stored."""
-    producer = Producer({**BATCH, "bootstrap.servers": job.bootstrap, "enable.idempotence": True})
+    producer = Producer({**BATCH, **job.access, "enable.idempotence": True})
     for number in range(records):
         producer.produce(job.topic, (b"%d" % number).ljust(size), partition=number % job.partitions)
     producer.flush(WAIT_SECONDS)
@@ -35,7 +35,7 @@ class _Worker:
         self._partition, self.left = partition, len(range(partition, records, job.partitions))
         self._output, self._per_transaction = job.text("output"), job.count("per_transaction")
         self._consumer = _reader(job, job.topic, [partition])
-        self._producer = Producer({**PROMPT, "bootstrap.servers": job.bootstrap, "transactional.id": f"{job.topic}-{partition}"})
+        self._producer = Producer({**PROMPT, **job.access, "transactional.id": f"{job.topic}-{partition}"})
         self._producer.init_transactions(WAIT_SECONDS)
         self._producer.list_topics(self._output, timeout=WAIT_SECONDS)
 

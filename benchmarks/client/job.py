@@ -27,6 +27,7 @@ class Job:
         self._given: Mapping[str, Any] = json.loads(text)
         self.kind = str(self._given["kind"])
         self.bootstrap = str(self._given["bootstrap"])
+        self.access = {"bootstrap.servers": self.bootstrap, **self.mapping("access")}  # librdkafka's settings to connect and log in
         self.topic = str(self._given.get("topic", ""))
         self.partitions = int(self._given.get("partitions", 0))
         self._cpu = 0.0

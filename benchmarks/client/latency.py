@@ -18,7 +18,7 @@ _SENT = struct.Struct(">d")
 def run(job: Job) -> None:
     """Job keys: rate, seconds, size, end_to_end. The percentiles exclude the first fifth as warm-up."""
     rate, seconds, size = job.number("rate"), job.number("seconds"), job.count("size", 1024)
-    producer = Producer({**PROMPT, "bootstrap.servers": job.bootstrap, "acks": "all"})
+    producer = Producer({**PROMPT, **job.access, "acks": "all"})
     producer.list_topics(job.topic, timeout=30)
     follower = _Follower(job) if job.count("end_to_end") else None
     taken: list[float] = []
@@ -68,7 +68,7 @@ class _Follower:
     def __init__(self, job: Job) -> None:
         self.taken: list[float] = []
         self._wanted = -1
-        self._consumer = Consumer({**READ, "bootstrap.servers": job.bootstrap, "group.id": "end-to-end", "enable.auto.commit": False})
+        self._consumer = Consumer({**READ, **job.access, "group.id": "end-to-end", "enable.auto.commit": False})
         # Explicit offsets: the consumer must not miss records that arrive while it starts.
         ends = [self._consumer.get_watermark_offsets(TopicPartition(job.topic, partition), timeout=30)[1] for partition in range(job.partitions)]
         self._consumer.assign([TopicPartition(job.topic, partition, end) for partition, end in enumerate(ends)])

@@ -36,7 +36,7 @@ def run(job: Job) -> None:
     compression = job.text("compression", "none")
     settings = {
         **BATCH,
-        "bootstrap.servers": job.bootstrap,
+        **job.access,
         "acks": job.text("acks", "all"),
         "enable.idempotence": bool(job.count("idempotence")),
         "compression.type": compression,

@@ -1,21 +1,18 @@
+import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
-import java.time.Duration;
 import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
-import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
-import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * Java's producer and consumer with their default settings. One JVM serves all systems and rounds, so it stays warm.
+ * Java's producer with its default settings. One JVM serves all systems and rounds, so it stays warm.
  * Reads a job from each line of standard input, and prints the events of benchmarks/client/job.py, then "closed".
  */
 public class Clients {
@@ -29,13 +26,8 @@ public class Clients {
             if (job.isNull()) {
                 continue; // the response to an event
             }
-            Map<String, Object> settings = Map.of("bootstrap.servers", job.get("bootstrap").asText());
             try {
-                if (job.get("kind").asText().equals("consume")) {
-                    consume(job, settings);
-                } else {
-                    produce(job, settings);
-                }
+                produce(job, JSON.convertValue(job.get("access"), new TypeReference<Map<String, Object>>() {}));
             } catch (Exception error) {
                 System.err.println(error); // the benchmark reports the last line
                 System.exit(1);
@@ -77,28 +69,6 @@ public class Clients {
             long bytes = (long) records * value.length;
             end(Map.of("seconds", since(start), "sending_s", sending, "records", records, "bytes", bytes, "failed", failed.get()));
             print(Map.of("event", "latencies", "taken", taken));
-        }
-    }
-
-    /** Reads a topic from its start, without a group. */
-    static void consume(JsonNode job, Map<String, Object> settings) throws Exception {
-        String topic = job.get("topic").asText();
-        try (var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
-            var partitions = consumer.partitionsFor(topic).stream().map(one -> new TopicPartition(topic, one.partition())).toList();
-            consumer.assign(partitions);
-            consumer.seekToBeginning(partitions);
-            partitions.forEach(consumer::position);
-            long wanted = job.get("records").asLong();
-            long records = 0;
-            long bytes = 0;
-            long start = begin();
-            while (records < wanted) {
-                for (var record : consumer.poll(Duration.ofSeconds(1))) {
-                    records++;
-                    bytes += record.value().length;
-                }
-            }
-            end(Map.of("seconds", since(start), "records", records, "bytes", bytes));
         }
     }
 

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.comparison`: Chronik beside a warm Apache Kafka. docs/reference/performance.md has the method.
+"""`python -m benchmarks.comparison`: a secured Chronik beside a secured, warm Apache Kafka. docs/reference/performance.md has the method.
 
 Prints progress to standard error, and Markdown tables to standard output. Needs Linux, a JDK, Maven, Go and kcat.
 """
@@ -6,20 +6,17 @@ Prints progress to standard error, and Markdown tables to standard output. Needs
 from __future__ import annotations
 
 import argparse
-import math
 import shlex
 import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-import chronik
 from benchmarks import jars
 from benchmarks.comparison import report
 from benchmarks.comparison.cluster import KAFKA_SETTINGS, Cluster
-from benchmarks.comparison.report import OURS, THEIRS
-from benchmarks.comparison.rows import ROWS, Row
+from benchmarks.comparison.report import OPEN, OURS, THEIRS
+from benchmarks.comparison.rows import HEADLINES, ROWS, Row
 from benchmarks.comparison.run import Comparison, Plan
 from benchmarks.context import WorkloadError
 from benchmarks.processes import Children, Interrupted
@@ -28,6 +25,7 @@ from benchmarks.systems.base import StartError
 from benchmarks.systems.chronik import Chronik, OtherVersion
 from benchmarks.systems.kafka import Kafka
 from benchmarks.systems.processes import ProcessSystem
+from benchmarks.systems.security import Security
 
 INTERRUPTED = 130
 
@@ -37,13 +35,14 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         prog="python -m benchmarks.comparison", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     choices = {"rows": [row.key for row in ROWS], "systems": list(report.TITLES)}
+    defaults = {"rows": list(HEADLINES), "systems": list(report.TITLES)}
     for flag, known in choices.items():
-        parser.add_argument(f"--{flag}", type=lambda text: text.split(","), default=known, help=f"any of {', '.join(known)}; separated by commas")
+        explanation = f"any of {', '.join(known)}; separated by commas. Default: {','.join(defaults[flag])}"
+        parser.add_argument(f"--{flag}", type=lambda text: text.split(","), default=defaults[flag], help=explanation)
     parser.add_argument("--other", type=shlex.split, help="command line of another version's chronik-server, for a further column")
     parser.add_argument("--name", default=OtherVersion.name, help="name of that column")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--warm-seconds", type=float, default=300, help="cap of each row's warm-up")
-    parser.add_argument("--minutes", type=float, default=math.inf, help="lower the caps so that the run takes about this time; no round is left out")
+    parser.add_argument("--warm-seconds", type=float, default=1800, help="cap of each row's warm-up")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the size of the loads; results below 1 are not representative")
     parser.add_argument("--dir", type=Path, help="directory for the data; default: the system's temporary directory")
     parser.add_argument("--output", type=Path, help="result file; default: a new one in benchmarks/results")
@@ -54,15 +53,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     for flag, known in choices.items():
         if unknown := set(getattr(options, flag)) - set(known):
             parser.error(f"--{flag} has no {min(unknown)!r}; choose from {', '.join(known)}")
-    if min(options.rounds, options.scale, options.minutes) <= 0:
-        parser.error("--rounds, --scale and --minutes must be positive")
+    if min(options.rounds, options.scale) <= 0:
+        parser.error("--rounds and --scale must be positive")
     if options.name in (*report.TITLES, report.DISK):
         parser.error(f"--name {options.name} is taken; choose another")
     return options
 
 
 def check_tools(options: argparse.Namespace, rows: list[Row]) -> None:
-    needs_java = options.systems != [OURS] or any(row.client == "java" for row in rows)
+    needs_java = not set(options.systems) <= {OURS, OPEN} or any(row.client == "java" for row in rows)
     if needs_java and (why := jars.missing()):
         raise StartError(f"{why}; install it, or choose --systems and --rows without Kafka and Java")
     if any(row.reads for row in rows) and not shutil.which("kcat"):
@@ -71,18 +70,16 @@ def check_tools(options: argparse.Namespace, rows: list[Row]) -> None:
         raise StartError("`go` is not on the PATH; install it, or choose --rows without services and distances")
 
 
-def columns(options: argparse.Namespace, children: Children, directory: Path, tls: bool) -> dict[str, Cluster]:
-    certificates = directory / "certificates"
-    if tls:
-        subprocess.run([*chronik.program(), "certificates", "create", "node,127.0.0.1", "--dir", certificates], check=True, stdout=subprocess.DEVNULL)
+def columns(options: argparse.Namespace, children: Children, directory: Path) -> dict[str, Cluster]:
+    security = Security.create(directory / "certificates")
 
     def cluster(system: ProcessSystem) -> Cluster:
-        system.key_store = certificates / "nodes/node/node.pem" if tls else None
-        return Cluster(system, children, directory / system.name, options.scale, certificates / "ca.pem")
+        return Cluster(system, children, directory / system.name, options.scale, security)
 
     kafka = cluster(Kafka(children))
     kafka.system.settings = KAFKA_SETTINGS
-    known = {OURS: cluster(Chronik(children)), THEIRS: kafka, report.FLUSH: kafka}
+    unsecured = Cluster(Chronik(children), children, directory / OPEN, options.scale, None)
+    known = {OURS: cluster(Chronik(children)), OPEN: unsecured, THEIRS: kafka, report.FLUSH: kafka}
     other = {options.name: cluster(OtherVersion(children, options.other))} if options.other else {}
     return other | {name: known[name] for name in known if name in options.systems}
 
@@ -96,9 +93,9 @@ def measure(options: argparse.Namespace, results: Results) -> int:
     children = Children()
     children.guard()
     with tempfile.TemporaryDirectory(prefix="comparison-", dir=options.dir) as name:
-        plan = Plan(Path(name).resolve(), options.rounds, options.scale, options.warm_seconds, options.minutes * 60)
+        plan = Plan(Path(name).resolve(), options.rounds, options.scale, options.warm_seconds)
         try:
-            Comparison(columns(options, children, plan.directory, any(row.tls for row in rows)), results, plan).run(rows)
+            Comparison(columns(options, children, plan.directory), results, plan).run(rows)
         except Interrupted as signal:
             print(f"stopped by {signal}; continue with --resume {results.path}", file=sys.stderr)
             return INTERRUPTED

@@ -24,6 +24,7 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import wait_until
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.processes import ProcessSystem
+from benchmarks.systems.security import Security, grant
 
 JOB_SECONDS = 150.0
 WAIT_SECONDS = 30.0
@@ -45,17 +46,24 @@ KAFKA_SETTINGS = {
 
 
 class Cluster:
-    """`topic`: "" while there is none. `stored_bytes`: payload in it. `authority`: the certificate that clients trust."""
+    """`topic`: "" while there is none. `stored_bytes`: payload in it. `security`: for the rows that allow it."""
 
-    def __init__(self, system: ProcessSystem, children: Children, directory: Path, scale: float, authority: Path) -> None:
+    def __init__(self, system: ProcessSystem, children: Children, directory: Path, scale: float, security: Security | None) -> None:
         self.system = system
         self.context = Context(system, children, directory, scale)
-        self.authority = authority
+        self._security = security
         self.topic = ""
         self.partitions = 0
         self.stored_bytes = 0
         self._further_topics: list[str] = []
         self._distance: Distance | None = None
+
+    def set_secured(self, allowed: bool) -> None:
+        """A cluster that gains or loses its security starts anew in its next turn."""
+        wanted = self._security if allowed else None
+        if wanted != self.system.security:
+            self.stop()
+            self.system.security = wanted
 
     def set_distance(self, round_trip_ms: float | None) -> None:
         """With None, the nodes connect directly. A cluster that gains or loses its proxy starts anew in its next turn."""
@@ -74,6 +82,8 @@ class Cluster:
                 self.system.wait_healthy(WAIT_SECONDS)
             else:
                 self.system.start(self.context.directory)
+                if self.system.security:
+                    grant(self.context.admin())
             yield
         finally:
             self._signal(signal.SIGSTOP)
@@ -102,7 +112,11 @@ class Cluster:
         """Versions and settings. Chronik's come from a running node, which may belong to another installation."""
         if not isinstance(self.system, Chronik):
             return self.system.about()
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.system.ports[1][2]}/admin/node/info", timeout=WAIT_SECONDS) as response:
+        request = urllib.request.Request(f"http://127.0.0.1:{self.system.ports[1][2]}/admin/node/info")
+        if self.system.security:
+            header, _, token = (self.system.node_directory(1) / "data" / "admin.header").read_text().partition(":")
+            request.add_header(header, token.strip())
+        with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as response:
             info = json.load(response)
         return {"version": info["version"], "modules": info["hot_modules"], "durability": self.system.about()["durability"]}
 
@@ -110,7 +124,7 @@ class Cluster:
         """Returns when each partition has acknowledged a record."""
         self.topic, self.partitions = self.context.create_topic(partitions, settings=settings), partitions
         errors: list[object] = []
-        producer = Producer({**PROMPT, "bootstrap.servers": self.system.bootstrap, "acks": "all"})
+        producer = Producer({**PROMPT, **self.system.access(), "acks": "all"})
         producer.list_topics(self.topic, timeout=WAIT_SECONDS)
         for partition in range(partitions):
             producer.produce(self.topic, bytes(1024), partition=partition, on_delivery=lambda error, _message: errors.append(error))

@@ -1,4 +1,4 @@
-"""The JVM that runs Java's clients (Clients.java) for all systems."""
+"""The JVM that runs Java's producer (Clients.java) for all systems."""
 
 from __future__ import annotations
 
@@ -24,15 +24,17 @@ class JavaClients:
     def pids(self) -> list[int]:
         return [self._client.pid] if self._client else []
 
-    def run(self, context: Context, kind: str, **what: Any) -> tuple[Phase, list[float]]:
+    def run(self, context: Context, **what: Any) -> tuple[Phase, list[float]]:
         """Run a job. Returns its result and, for a fixed rate, its latencies in seconds."""
         if self._client is None:
             jars.fetch()
             self._client = self._stack.enter_context(Client(context, jars.java(str(SOURCE), options=OPTIONS)))
         self._client.context = context
         taken: list[float] = []
+        system = context.system
+        login = system.security.java() if system.security else {}
         try:
-            self._client.send({"kind": kind, "bootstrap": context.system.bootstrap, **what})
+            self._client.send({"access": {"bootstrap.servers": system.bootstrap, **login}, **what})
             self._client.follow(lambda event: taken.extend(event.get("taken", ())), until="closed", seconds=JOB_SECONDS * max(1, context.scale))
         except Exception:
             self.stop()

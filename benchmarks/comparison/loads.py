@@ -18,7 +18,7 @@ from benchmarks.workloads.base import Values, rates, timings
 KB = 1024
 BURST_RECORDS = 400_000
 LEAD_IN_RECORDS = 10_000
-SERVICE_TOPICS = 20
+SERVICE_TOPICS = 4
 SERVICE_RECORD_BYTES = 500
 RECORDS_PER_TRANSACTION = 100
 
@@ -30,12 +30,6 @@ class Target:
     cluster: Cluster
     java: JavaClients
 
-    def address(self, tls: bool) -> tuple[str, dict[str, str]]:
-        """Bootstrap servers, and librdkafka's settings for them."""
-        if tls:
-            return self.cluster.system.tls_bootstrap, {"security.protocol": "SSL", "ssl.ca.location": str(self.cluster.authority)}
-        return self.cluster.system.bootstrap, {}
-
     def start(self, kind: str, **what: Any) -> Client:
         return self.cluster.context.start_job(kind, topic=self.cluster.topic, partitions=self.cluster.partitions, **what)
 
@@ -43,16 +37,15 @@ class Target:
         return self.cluster.context.amount(records)
 
 
-def produce(target: Target, records: int, size: int = KB, lead_in: int = LEAD_IN_RECORDS, tls: bool = False, sync: bool = False) -> Values:
+def produce(target: Target, records: int, lead_in: int = LEAD_IN_RECORDS, sync: bool = False) -> Values:
     """librdkafka at full speed, after `lead_in` records that do not count. `sync`: also count the bytes that are written after the run."""
     context = target.cluster.context
     records, lead_in = target.amount(records), target.amount(lead_in)
-    total_bytes = (records + lead_in) * size
+    total_bytes = (records + lead_in) * KB
     context.check_space(total_bytes * context.system.nodes)
     target.cluster.stored_bytes += total_bytes
-    bootstrap, settings = target.address(tls)
     counted = [disk.written_bytes(context.directory)]
-    with target.start("produce", bootstrap=bootstrap, settings=settings, records=records, size=size, lead_in=lead_in) as client:
+    with target.start("produce", records=records, size=KB, lead_in=lead_in) as client:
         for event in ("begin", "end"):
             client.follow(until=event, seconds=JOB_SECONDS * max(1, total_bytes / 3e9))
             counted.append(disk.written_bytes(context.directory))
@@ -60,7 +53,7 @@ def produce(target: Target, records: int, size: int = KB, lead_in: int = LEAD_IN
     at_start, at_begin, at_end = counted
     if at_start is None or at_begin is None or at_end is None:
         return values
-    values["device_per_byte"] = (at_end - at_begin) / (records * size)
+    values["device_per_byte"] = (at_end - at_begin) / (records * KB)
     values["device_mb_per_s"] = values["device_per_byte"] * values["mb_per_s"]
     if sync:
         os.sync()
@@ -85,18 +78,17 @@ def java_produce(target: Target, records: int, rate: int = 0) -> Values:
     """`rate`: records per second, 0 for full speed."""
     records = target.amount(records)
     target.cluster.stored_bytes += records * KB
-    phase, taken = target.java.run(target.cluster.context, "produce", topic=target.cluster.topic, records=records, size=KB, rate=rate)
+    phase, taken = target.java.run(target.cluster.context, topic=target.cluster.topic, records=records, size=KB, rate=rate)
     if not rate:
         return rates(phase)
     return {**rates(phase), **latencies_ms(taken), "saturated": is_saturated(taken, records / rate, phase.values["sending_s"])}
 
 
 def services(target: Target, rate: int, seconds: float) -> Values:
-    """Forty small services, timed from producer to consumer. `rate`: records per second of all together."""
+    """Eight small services, timed from producer to consumer. `rate`: records per second of all together."""
     cluster, records = target.cluster, target.amount(int(rate * seconds))
     topics = cluster.create_further_topics(SERVICE_TOPICS)
-    job = {"bootstrap": cluster.system.bootstrap.split(","), "topics": topics, "partitions": cluster.partitions}
-    job |= {"rate": rate, "records": records, "size": SERVICE_RECORD_BYTES}
+    job = {"access": cluster.system.access(), "topics": topics, "partitions": cluster.partitions, "rate": rate, "records": records}
     taken: list[float] = []
     with Client(cluster.context, [golang.program("services"), json.dumps(job)]) as client:
         client.follow(lambda event: taken.extend(event["taken"]), until="latencies", seconds=2 * JOB_SECONDS + records / rate)
@@ -121,17 +113,12 @@ def fill(target: Target) -> None:
     read(target, readers=1)
 
 
-def read(target: Target, readers: int, tls: bool = False) -> Values:
+def read(target: Target, readers: int) -> Values:
     """Each kcat reads the whole topic. The rate is their sum, and includes their start."""
     records = target.amount(BURST_RECORDS)
-    bootstrap, settings = target.address(tls)
-    options = [f"-X{key}={value}" for key, value in settings.items()]
-    done = target.cluster.context.external(kcat(bootstrap, target.cluster.topic, "-c", str(records), *options), readers)
+    system = target.cluster.system
+    options = [f"-X{key}={value}" for key, value in system.access().items()]
+    done = target.cluster.context.external(kcat(system.bootstrap, target.cluster.topic, "-c", str(records), *options), readers)
     missing = sum(abs(records - output.count(COUNTED_MARK.decode())) for output in done.outputs)
     size_bytes = records * readers * KB
     return {"mb_per_s": size_bytes / done.seconds / 1e6, "failed": missing, **done.cost.values(size_bytes)}
-
-
-def java_read(target: Target) -> Values:
-    phase, _ = target.java.run(target.cluster.context, "consume", topic=target.cluster.topic, records=target.amount(BURST_RECORDS))
-    return rates(phase)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Sequence
 
 from benchmarks.comparison.rows import ROWS, Row
@@ -10,9 +11,9 @@ from benchmarks.metrics import METRICS, ratio
 from benchmarks.results import Results
 from benchmarks.workloads.base import Values, medians
 
-OURS, THEIRS, FLUSH, DISK = "chronik", "kafka", "kafka-flush", "disk"
-TITLES = {OURS: "Chronik", THEIRS: "Kafka", FLUSH: "Kafka with flush"}
-CAPPED_MARK = "†"
+OURS, OPEN, THEIRS, FLUSH, DISK = "chronik", "chronik-open", "kafka", "kafka-flush", "disk"
+TITLES = {OURS: "Chronik", OPEN: "Chronik without security", THEIRS: "Kafka", FLUSH: "Kafka with flush"}
+COLD = "cold"
 OTHERS_PERCENT_MAX = 30.0
 """Of one core. It includes the kernel's threads, which write the page cache to the disk."""
 
@@ -53,9 +54,21 @@ def _steps(results: Results, row: Row) -> list[Values]:
     return [figure.values for figure in results.figures if figure.workload == warm_up_name(row) and figure.values]
 
 
+def _withheld(results: Results, column: str, row: Row, metric: str) -> str:
+    """Return why a figure proves nothing, or "". A system that falls behind does less work, so its CPU time cannot be compared either."""
+    figures = [figure for figure in results.of(column, row.key) if metric in figure.values]
+    if not figures:
+        return ""
+    if column in (THEIRS, FLUSH) and not is_warm(_steps(results, row)):
+        return COLD
+    saturated = sum(bool(figure.values.get("saturated")) for figure in figures)
+    return "saturated" if 2 * saturated > len(figures) else ""
+
+
 def _line(results: Results, columns: list[str], row: Row, metric: str) -> list[str]:
-    spreads = {column: results.spread(column, row.key, metric) for column in columns}
-    cells = [spread.text(METRICS[metric].digits) if spread else "" for spread in spreads.values()]
+    reasons = {column: _withheld(results, column, row, metric) for column in columns}
+    spreads = {column: None if reasons[column] else results.spread(column, row.key, metric) for column in columns}
+    cells = [spread.text(METRICS[metric].digits) if spread else reasons[column] for column, spread in spreads.items()]
     ours = spreads.get(OURS)
     for column in _compared(columns):
         theirs = spreads[column]
@@ -73,8 +86,7 @@ def figures_table(results: Results, hidden: str = "") -> str:
     columns = [name for name in columns if name != hidden]
     lines = []
     for row in ROWS:
-        steps = _steps(results, row)
-        title = f"{row.title} {CAPPED_MARK}" if steps and not is_warm(steps) else row.title
+        title = row.title
         for metric in row.metrics:
             cells = _line(results, columns, row, metric)
             if any(cells):
@@ -90,7 +102,7 @@ def warm_up_table(results: Results) -> str:
         if steps := _steps(results, row):
             costs = f"{steps[0]['cpu_s_per_gb']:,.1f} → {medians(steps[-WINDOW_MIN:])['cpu_s_per_gb']:,.1f}"
             compiling = results.median(THEIRS, row.key, "compiling_percent")
-            ended = "level CPU time" if is_warm(steps) else f"the cap {CAPPED_MARK}"
+            ended = "level CPU time" if is_warm(steps) else "the cap"
             lines.append([row.title, ended, f"{steps[-1]['seconds']:.0f}", costs, "" if compiling is None else f"{compiling:.0f} %"])
     return render(lines, ["warm-up", "ended by", "s", "CPU s/GB", "JIT's share of CPU in Kafka's rounds"]) if lines else ""
 
@@ -98,6 +110,15 @@ def warm_up_table(results: Results) -> str:
 def disk_line(results: Results) -> str:
     rate, fsync = (results.spread(DISK, DISK, metric) for metric in ("mb_per_s", "p50_ms"))
     return f"The disk alone writes {rate.text(0)} MB/s. An append of 4 KB with fsync takes {fsync.text(2)} ms." if rate and fsync else ""
+
+
+def host_line(results: Results) -> str:
+    """The share of all cores' time in which a virtual machine wanted to run, and its host ran something else."""
+    cores = results.about.get("cores")
+    stolen = [figure.machine["stolen_percent"] for figure in results.figures if "stolen_percent" in figure.machine]
+    if not stolen or not isinstance(cores, int):
+        return ""
+    return f"The host took away {statistics.mean(stolen) / cores:.1f} % of the CPU time, and {max(stolen) / cores:.1f} % in the worst round."
 
 
 def doubts(results: Results) -> list[str]:
@@ -118,9 +139,9 @@ def text(results: Results, hidden: str = "") -> str:
     """`hidden`: a column to leave out."""
     figures = figures_table(results, hidden)
     legend = "Medians, with the range of the rounds. ÷ is Chronik's figure divided by the other."
-    if CAPPED_MARK in figures:
-        legend += f" {CAPPED_MARK} The cap ended the warm-up, so a JVM may still have been getting faster."
+    if COLD in figures:
+        legend += f" Kafka is {COLD} where the cap ended its warm-up; raise --warm-seconds."
     about = "\n".join(f"- {line}" for line in describe(results))
     failures = [f"{figure.system}, {figure.workload}: FAILED, {figure.error}" for figure in results.figures if figure.error]
     notes = "\n".join(f"- {line}" for line in failures + doubts(results))
-    return "\n\n".join(filter(None, [about, disk_line(results), figures, legend, warm_up_table(results), notes]))
+    return "\n\n".join(filter(None, [about, disk_line(results), host_line(results), figures, legend, warm_up_table(results), notes]))

@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.comparison import disk, loads, warming
 from benchmarks.comparison.cluster import Cluster
 from benchmarks.comparison.java import JavaClients
-from benchmarks.comparison.report import DISK, FLUSH, THEIRS, warm_up_name
+from benchmarks.comparison.report import DISK, FLUSH, OPEN, THEIRS, warm_up_name
 from benchmarks.comparison.rows import Load, Row
 from benchmarks.context import WorkloadError
 from benchmarks.measure import usage
@@ -23,19 +23,16 @@ from benchmarks.workloads.base import Values
 
 DISK_TEST_BYTES = 1_000_000_000
 WARM_TOPIC_BYTES_MAX = 600_000_000
-PRIOR_S = 200.0
-"""Weight of the estimates against the measured times, so that one slow row does not take the warm-up from the next."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`warm_s_max`: cap of each row's warm-up. `total_s`: the caps shrink so that the run takes about this time; can be infinite."""
+    """`warm_s_max`: cap of each row's warm-up."""
 
     directory: Path
     rounds: int
     scale: float
     warm_s_max: float
-    total_s: float
 
 
 class Comparison:
@@ -61,9 +58,10 @@ class Comparison:
                 cluster.stop()
 
     def _start(self, row: Row) -> None:
-        """Set the distance of the row. Start each cluster that does not run with one burst, which allocates its buffers and files."""
+        """Set the security and distance of the row. Start each cluster that does not run with one burst, which allocates its buffers and files."""
         about = {}
         for name, cluster in self._columns.items():
+            cluster.set_secured(row.is_secured)
             cluster.set_distance(row.round_trip_ms)
             if not cluster.system.pids() and name in self._names(row):
                 with cluster.turn():
@@ -76,8 +74,6 @@ class Comparison:
         self._results.about["systems"] = (known if isinstance(known, dict) else {}) | about
 
     def _run_rows(self, rows: Sequence[Row]) -> None:
-        estimates = [row.turn_s * len(self._names(row)) * self._plan.rounds * self._plan.scale for row in rows]
-        measuring_s = 0.0
         for place, row in enumerate(rows):
             self._start(row)
             if place in (0, len(rows) // 2, len(rows) - 1):
@@ -85,17 +81,13 @@ class Comparison:
                 self._results.add(Figure(DISK, DISK, len(self._results.of(DISK, DISK)), speed))
             self._failed.clear()
             self._results.figures = [old for old in self._results.figures if old.workload not in (row.key, warm_up_name(row))]
-            slowness = (measuring_s + PRIOR_S) / (sum(estimates[:place]) + PRIOR_S)
-            spare_s = self._plan.total_s - self._elapsed_s() - slowness * sum(estimates[place:])
             if row.step:
-                self._warm_up(row, row.step, warming.cap_seconds(self._plan.warm_s_max, spare_s, [later.warm_weight for later in rows[place:]]))
-            start = time.perf_counter()
+                self._warm_up(row, row.step, self._plan.warm_s_max)
             self._rounds(row)
-            measuring_s += time.perf_counter() - start
 
     def _names(self, row: Row) -> list[str]:
         if row.step is None:
-            return [name for name in self._columns if name not in (THEIRS, FLUSH)]
+            return [name for name in self._columns if name not in (THEIRS, FLUSH, OPEN)]
         return [name for name in self._columns if row.flush or name != FLUSH]
 
     def _warm_up(self, row: Row, step: Load, cap_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Decides when a JVM is warm, and how long its warm-up may take."""
+"""Decides when a JVM is warm."""
 
 from __future__ import annotations
 
@@ -28,11 +28,6 @@ def is_warm(steps: Sequence[Values]) -> bool:
     earlier, recent = statistics.median(costs[-2 * window : -window]), statistics.median(costs[-window:])
     compiling = statistics.median(step["compiling_percent"] for step in steps[-WINDOW_MIN:])
     return recent >= earlier * (1 - FALL_MAX) and compiling <= COMPILING_PERCENT_MAX
-
-
-def cap_seconds(longest_s: float, spare_s: float, weights: Sequence[float]) -> float:
-    """The next row's share of the time that the remaining measurements leave. `weights`: of that row and all later ones."""
-    return min(longest_s, max(0.0, spare_s) * weights[0] / sum(weights))
 
 
 def compiler_cpu_s(pids: Iterable[int]) -> float:

@@ -10,6 +10,8 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
+from benchmarks.systems.security import ADMIN, APP, Security
+
 RECONNECTING = {"log_level": 0, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100}
 """Settings of a client that waits for brokers to start."""
 START_TIMEOUT_SECONDS = 120.0
@@ -35,13 +37,19 @@ def log_tail(path: Path, lines: int = 20) -> str:
 class System(ABC):
     """Invariant: between `start` and `stop`, clients can connect to `bootstrap`, and `pids` returns the brokers' processes.
 
-    `settings`: broker settings for the next start.
+    `settings`, `security`: for the next start.
     """
 
     name: str
     bootstrap = ""
     nodes = 3
     settings: Mapping[str, str] = {}
+    security: Security | None = None
+
+    def access(self, user: str = APP) -> dict[str, str]:
+        """librdkafka's settings to connect and log in."""
+        login = self.security.librdkafka(user) if self.security else {}
+        return {"bootstrap.servers": self.bootstrap, **login}
 
     @abstractmethod
     def start(self, directory: Path) -> None:
@@ -73,7 +81,7 @@ class System(ABC):
 
     def wait_healthy(self, seconds: float = START_TIMEOUT_SECONDS, check: Callable[[], None] = lambda: None) -> None:
         """Wait until a client sees all brokers and a controller. `check` raises an error to stop waiting."""
-        admin = AdminClient({"bootstrap.servers": self.bootstrap, **RECONNECTING})
+        admin = AdminClient({**self.access(ADMIN), **RECONNECTING})
         start = time.perf_counter()
 
         def healthy() -> bool:

@@ -13,26 +13,36 @@ from benchmarks.systems.processes import ProcessSystem
 
 
 class Chronik(ProcessSystem):
+    """A secured cluster starts from Kafka's `server.properties`, an open one from Chronik's own variables."""
+
     name = "chronik"
-    ports_per_node = 4  # Kafka, Raft, admin, Kafka with TLS
+    ports_per_node = 4  # Kafka, Raft, admin, Kafka's listener for brokers
 
     def prepare(self) -> None:
-        """Nothing to prepare: a node starts with an empty directory."""
+        if self.security:
+            for node in self.ports:
+                self.write_properties(node)
+
+    def program(self) -> Sequence[str]:
+        return chronik.program()
 
     def command(self, node: int) -> list[str]:
-        return [*chronik.program(), "start"]
+        options = ["--config", str(self.properties_file(node))] if self.security else []
+        return [*self.program(), "start", *options]
 
     def environment(self, node: int) -> Mapping[str, str]:
-        kafka, raft, admin, tls = self.ports[node]
-        settings = dict(self.settings)
-        if self.key_store:
-            listeners = f"PLAINTEXT://127.0.0.1:{kafka},SSL://127.0.0.1:{tls}"
-            settings |= {"listeners": listeners, "advertised.listeners": listeners, "ssl.keystore.location": str(self.key_store)}
+        kafka, raft, admin, _ = self.ports[node]
+        always = {
+            "CHRONIK_ADMIN_PORT": str(admin),
+            "PYTHONDONTWRITEBYTECODE": "",  # cache bytecode, as ordinary installations do
+        }
+        if self.security:
+            return always
         seeds = [f"{other}@{self.peer_address(ports[1])}" for other, ports in self.ports.items()]
         return {
+            **always,
             "CHRONIK_NODE_ID": str(node),
             "CHRONIK_KAFKA_PORT": str(kafka),
-            "CHRONIK_ADMIN_PORT": str(admin),
             "CHRONIK_NODE_ADDR": f"127.0.0.1:{raft}",
             **({"CHRONIK_ADVERTISED_NODE_ADDR": self.peer_address(raft)} if self.proxy else {}),
             "CHRONIK_DATA_DIR": str(self.node_directory(node) / "data"),
@@ -40,9 +50,7 @@ class Chronik(ProcessSystem):
             "CHRONIK_CLUSTER_ENABLED": "true",
             "CHRONIK_SEED_NODES": json.dumps(seeds),
             "CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR": str(min(3, self.nodes)),
-            "PYTHONDONTWRITEBYTECODE": "",  # cache bytecode, as ordinary installations do
-            **{f"CHRONIK_KAFKA__{name.upper().replace('.', '_')}": value for name, value in settings.items()},
-            **({"CHRONIK_KAFKA_SETUP": "true"} if self.key_store else {}),
+            **{f"CHRONIK_KAFKA__{name.upper().replace('.', '_')}": value for name, value in self.settings.items()},
         }
 
     def about(self) -> dict[str, str]:
@@ -64,5 +72,5 @@ class OtherVersion(Chronik):
         super().__init__(children)
         self._program = program
 
-    def command(self, node: int) -> list[str]:
-        return [*self._program, "start"]
+    def program(self) -> Sequence[str]:
+        return self._program

@@ -9,7 +9,6 @@ import base64
 import subprocess
 import uuid
 from collections.abc import Sequence
-from pathlib import Path
 
 from benchmarks import jars
 from benchmarks.systems.base import StartError
@@ -30,46 +29,10 @@ rootLogger.appenderRef.out.ref = out
 
 class Kafka(ProcessSystem):
     name = "kafka"
-    ports_per_node = 4  # clients and brokers, controllers, brokers behind a proxy, clients with TLS
+    ports_per_node = 3  # clients, controllers, brokers
 
     def peer_ports(self, node: int) -> Sequence[int]:
         return self.ports[node][1:3]
-
-    def properties(self, node: int) -> dict[str, str]:
-        """server.properties of a node."""
-        client, controller, brokers, tls = self.ports[node]
-        voters = ",".join(f"{other}@{self.peer_address(ports[1])}" for other, ports in self.ports.items())
-        found = {
-            "process.roles": "broker,controller",
-            "node.id": str(node),
-            "controller.quorum.voters": voters,
-            "controller.listener.names": "CONTROLLER",
-            "listeners": f"PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{controller}",
-            "advertised.listeners": f"PLAINTEXT://127.0.0.1:{client}",
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
-            "inter.broker.listener.name": "PLAINTEXT",
-            "log.dirs": str(self.node_directory(node) / "data"),
-            "default.replication.factor": "3",
-            "min.insync.replicas": "2",
-            "offsets.topic.replication.factor": "3",
-            "transaction.state.log.replication.factor": "3",
-            "transaction.state.log.min.isr": "2",
-            **self.settings,
-        }
-        if self.proxy:
-            found["listeners"] += f",BROKERS://127.0.0.1:{brokers}"
-            found["advertised.listeners"] += f",BROKERS://{self.peer_address(brokers)},CONTROLLER://{self.peer_address(controller)}"
-            found["listener.security.protocol.map"] += ",BROKERS:PLAINTEXT"
-            found["inter.broker.listener.name"] = "BROKERS"
-        if self.key_store:
-            found["listeners"] += f",SSL://127.0.0.1:{tls}"
-            found["advertised.listeners"] += f",SSL://127.0.0.1:{tls}"
-            found["listener.security.protocol.map"] += ",SSL:SSL"
-            found |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": str(self.key_store)}
-        return found
-
-    def _properties_file(self, node: int) -> Path:
-        return self.node_directory(node) / "server.properties"
 
     def prepare(self) -> None:
         jars.fetch()
@@ -77,8 +40,8 @@ class Kafka(ProcessSystem):
         formatting = []
         for node in self.ports:
             (self.node_directory(node) / "log4j2.properties").write_text(LOGGING)
-            self._properties_file(node).write_text("".join(f"{key}={value}\n" for key, value in self.properties(node).items()))
-            arguments = ("format", f"--cluster-id={cluster}", "--config", str(self._properties_file(node)))  # an id can begin with "-"
+            self.write_properties(node)
+            arguments = ("format", f"--cluster-id={cluster}", "--config", str(self.properties_file(node)))  # an id can begin with "-"
             command = jars.java("kafka.tools.StorageTool", *arguments, options=("-XX:TieredStopAtLevel=1", *self._logging(node)))
             formatting.append(self._children.start(command, output=subprocess.PIPE))
         for process in formatting:
@@ -92,7 +55,7 @@ class Kafka(ProcessSystem):
 
     def command(self, node: int) -> list[str]:
         options = (*HEAP, *COLLECTOR, "-Djava.awt.headless=true", *self._logging(node))
-        return jars.java("kafka.Kafka", str(self._properties_file(node)), options=options)
+        return jars.java("kafka.Kafka", str(self.properties_file(node)), options=options)
 
     def about(self) -> dict[str, str]:
         found = subprocess.run(["java", "-version"], capture_output=True, text=True, check=False).stderr.splitlines()

@@ -24,12 +24,10 @@ class Proxy(Protocol):
 class ProcessSystem(System):
     """`start_seconds`: time from the start of the first process until a client sees all brokers, without `prepare`.
 
-    `key_store`: a PEM file with key and certificate. With it, the last port of each node is a further listener, with TLS.
     `proxy`: with it, nodes reach each other through `fronts`, its ports in front of their `peer_ports`.
     """
 
     ports_per_node = 2
-    key_store: Path | None = None
     proxy: Proxy | None = None
 
     def __init__(self, children: Children) -> None:
@@ -62,9 +60,35 @@ class ProcessSystem(System):
         """The nodes for which `command` is run."""
         return list(self.ports)
 
-    @property
-    def tls_bootstrap(self) -> str:
-        return ",".join(f"127.0.0.1:{ports[-1]}" for ports in self.ports.values())
+    def properties(self, node: int) -> dict[str, str]:
+        """The `server.properties` of a node. Its ports are those for clients, controllers and, last, brokers."""
+        clients, controller, *_, brokers = self.ports[node]
+        voters = ",".join(f"{other}@{self.peer_address(ports[1])}" for other, ports in self.ports.items())
+        advertised = f"CLIENTS://127.0.0.1:{clients},BROKERS://{self.peer_address(brokers)},CONTROLLER://{self.peer_address(controller)}"
+        return {
+            "process.roles": "broker,controller",
+            "node.id": str(node),
+            "controller.quorum.voters": voters,
+            "controller.listener.names": "CONTROLLER",
+            "inter.broker.listener.name": "BROKERS",
+            "listeners": f"CLIENTS://127.0.0.1:{clients},BROKERS://127.0.0.1:{brokers},CONTROLLER://127.0.0.1:{controller}",
+            "advertised.listeners": advertised,
+            "listener.security.protocol.map": "CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "log.dirs": str(self.node_directory(node) / "data"),
+            "default.replication.factor": "3",
+            "min.insync.replicas": "2",
+            "offsets.topic.replication.factor": "3",
+            "transaction.state.log.replication.factor": "3",
+            "transaction.state.log.min.isr": "2",
+            **(self.security.server_properties() if self.security else {}),
+            **self.settings,
+        }
+
+    def properties_file(self, node: int) -> Path:
+        return self.node_directory(node) / "server.properties"
+
+    def write_properties(self, node: int) -> None:
+        self.properties_file(node).write_text("".join(f"{key}={value}\n" for key, value in self.properties(node).items()))
 
     def node_directory(self, node: int) -> Path:
         return self._directory / f"node-{node}"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import random
 from dataclasses import replace
 from unittest.mock import MagicMock
@@ -13,13 +12,17 @@ from benchmarks.comparison import disk, report
 from benchmarks.comparison.__main__ import main
 from benchmarks.comparison.rows import ROWS
 from benchmarks.comparison.run import Comparison, Plan
-from benchmarks.comparison.warming import cap_seconds, is_warm
+from benchmarks.comparison.warming import is_warm
 from benchmarks.results import Figure, Results
 from tests.unit.benchmarks.support import results, rounds
 
 
 def steps(costs, compiling=0):
     return [{"cpu_s_per_gb": cost, "compiling_percent": compiling, "seconds": 3 * (place + 1)} for place, cost in enumerate(costs)]
+
+
+def warm_up(row, costs):
+    return [Figure("kafka", f"{row}, warm-up", place, values) for place, values in enumerate(steps(costs))]
 
 
 def cells(text):
@@ -51,29 +54,37 @@ def test_noise_neither_ends_a_steep_fall_nor_prevents_the_end():
         assert next(count for count in range(90) if is_warm(noisy[:count])) > 20
 
 
-@pytest.mark.parametrize(("spare_s", "cap_s"), [(math.inf, 300), (100, 75), (-5, 0)])
-def test_rows_share_the_spare_time(spare_s, cap_s):
-    assert cap_seconds(300, spare_s, [3, 1]) == cap_s
-
-
 def test_the_report_has_medians_ranges_and_ratios():
     rates = {"kafka": [100], "chronik": [90, 70, 80], "before": [40]}
-    found = results(*(figure for name, values in rates.items() for figure in rounds(name, "produce", "mb_per_s", *values)))
-    assert cells(report.text(found)) == [
+    measured = [figure for name, values in rates.items() for figure in rounds(name, "produce", "mb_per_s", *values)]
+    found = results(*measured, *warm_up("produce", [9] * 6))
+    assert cells(report.text(found))[:2] == [
         ["workload", "", "before", "Chronik", "Kafka", "÷ before", "÷ Kafka"],
         ["produce 1 KB, burst", "MB/s", "40.0", "80.0 (70.0–90.0)", "100.0", "2.00", "0.80"],
     ]
     assert cells(report.text(found, hidden="before"))[0] == ["workload", "", "Chronik", "Kafka", "÷ Kafka"]
 
 
-@pytest.mark.parametrize(("costs", "title", "ended"), [([9] * 6, "100 records/s", "level CPU time"), ([9, 8], "100 records/s †", "the cap †")])
-def test_the_report_says_what_ended_the_warm_up(costs, title, ended):
-    warm_up = [Figure("kafka", "latency, warm-up", place, values) for place, values in enumerate(steps(costs))]
-    kafka = Figure("kafka", "latency", 0, {"p50_ms": 700, "saturated": True, "in_sync": 2})
-    text = report.text(results(*warm_up, kafka, *rounds("chronik", "latency", "p50_ms", 2)))
-    assert cells(text)[1] == [title, "p50 ms", "2.00", "saturated", ""]
+@pytest.mark.parametrize(
+    ("costs", "saturated", "shown", "ended"),
+    [
+        ([9] * 6, False, ["50.0", "0.40"], "level CPU time"),
+        ([9] * 6, True, ["saturated", ""], "level CPU time"),
+        ([9, 8], False, ["cold", ""], "the cap"),
+    ],
+)
+def test_the_report_leaves_out_a_cold_or_saturated_system(costs, saturated, shown, ended):
+    kafka = Figure("kafka", "latency", 0, {"cpu_percent": 50, "saturated": saturated, "in_sync": 2})
+    text = report.text(results(*warm_up("latency", costs), kafka, *rounds("chronik", "latency", "cpu_percent", 20)))
+    assert cells(text)[1][2:] == ["20.0", *shown]
     assert cells(text)[3][1] == ended
     assert "kafka, latency, round 1: a replica was not in sync" in text
+
+
+def test_the_report_gives_the_share_that_the_host_took():
+    found = results(*(Figure("chronik", "produce", place, {"mb_per_s": 1}, {"stolen_percent": stolen}) for place, stolen in enumerate((2, 10))))
+    found.about["cores"] = 2
+    assert "The host took away 3.0 % of the CPU time, and 5.0 % in the worst round." in report.text(found)
 
 
 def test_systems_take_turns_and_only_a_failed_row_is_measured_again(tmp_path, monkeypatch):
@@ -87,7 +98,7 @@ def test_systems_take_turns_and_only_a_failed_row_is_measured_again(tmp_path, mo
         return {"mb_per_s": 1, "failed": len(turns) == 1}
 
     rows = [replace(row, load=load) for row in ROWS if row.key in ("produce", "sustained")]
-    path, plan = tmp_path / "results.json", Plan(tmp_path, rounds=2, scale=1, warm_s_max=0, total_s=math.inf)
+    path, plan = tmp_path / "results.json", Plan(tmp_path, rounds=2, scale=1, warm_s_max=0)
     Comparison(columns, Results(path), plan).run(rows)
     assert "".join(turns) == "abb" + "abba"
     assert "a, produce: FAILED" in report.text(Results.load(path))

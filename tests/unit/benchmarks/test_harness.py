@@ -30,7 +30,7 @@ def children() -> Iterator[Children]:
 
 def test_kafka_is_configured_for_three_replicas(children: Children) -> None:
     kafka = Kafka(children)
-    kafka.ports = {1: (11, 12, 13, 14), 2: (21, 22, 23, 24), 3: (31, 32, 33, 34)}
+    kafka.ports = {1: (11, 12, 13), 2: (21, 22, 23), 3: (31, 32, 33)}
     properties = kafka.properties(2)
     assert properties["controller.quorum.voters"] == "1@127.0.0.1:12,2@127.0.0.1:22,3@127.0.0.1:32"
     assert properties["min.insync.replicas"] == "2" and properties["default.replication.factor"] == "3"
@@ -39,12 +39,12 @@ def test_kafka_is_configured_for_three_replicas(children: Children) -> None:
 def test_with_a_distance_only_nodes_use_the_proxy(children):
     kafka, ours = Kafka(children), Chronik(children)
     for system in (kafka, ours):
-        system.ports = {1: (11, 12, 13, 14), 2: (21, 22, 23, 24)}
+        system.ports = {node: tuple(range(10 * node + 1, 10 * node + 1 + system.ports_per_node)) for node in (1, 2)}
         system.proxy = Distance(children, 30)
         system.fronts = {port: port + 100 for node in system.ports for port in system.peer_ports(node)}
     properties, environment = kafka.properties(2), ours.environment(2)
     assert properties["controller.quorum.voters"] == "1@127.0.0.1:112,2@127.0.0.1:122"
-    assert properties["advertised.listeners"] == "PLAINTEXT://127.0.0.1:21,BROKERS://127.0.0.1:123,CONTROLLER://127.0.0.1:122"
+    assert properties["advertised.listeners"] == "CLIENTS://127.0.0.1:21,BROKERS://127.0.0.1:123,CONTROLLER://127.0.0.1:122"
     assert properties["inter.broker.listener.name"] == "BROKERS"
     assert environment["CHRONIK_SEED_NODES"] == '["1@127.0.0.1:112", "2@127.0.0.1:122"]'
     assert (environment["CHRONIK_ADVERTISED_NODE_ADDR"], environment["CHRONIK_KAFKA_PORT"]) == ("127.0.0.1:122", "21")

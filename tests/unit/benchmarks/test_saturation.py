@@ -34,11 +34,11 @@ def test_a_result_without_the_flag_is_judged_by_its_median():
 
 
 def test_one_saturated_round_shows_in_the_range():
-    found = results(*rounds("kafka", WORKLOAD, "p99_ms", 3, 5), Figure("kafka", WORKLOAD, 2, {"p99_ms": 900, "saturated": True}))
+    found = results(*rounds("chronik", WORKLOAD, "p99_ms", 3, 5), Figure("chronik", WORKLOAD, 2, {"p99_ms": 900, "saturated": True}))
     assert "5.00 (3.00–saturated)" in report.text(found)
 
 
 def test_a_saturated_system_has_no_time_and_no_ratio():
-    found = results(*rounds("chronik", WORKLOAD, "p99_ms", 3), Figure("kafka", WORKLOAD, 0, {"p99_ms": 900, "saturated": True}))
+    found = results(*rounds("chronik", WORKLOAD, "p99_ms", 3), Figure("other", WORKLOAD, 0, {"p99_ms": 900, "saturated": True}))
     assert "900" not in report.text(found)
     assert "0.00" not in report.text(found)

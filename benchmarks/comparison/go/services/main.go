@@ -1,33 +1,67 @@
-// Many small services. Each is a franz-go client that produces, and consumes in a group. Two services share a topic and a group.
+// Small services. Each is a franz-go client that produces JSON with zstd and a linger of 5 ms, and consumes in a group.
+// Two services share a topic and a group.
 //
-// The argument is a job of benchmarks/client/job.py, with the keys topics, rate, records and size; the output is its events.
+// The argument is a job of benchmarks/client/job.py, with the keys topics, rate and records; the output is its events.
 // A latency lasts from when a record is due until a consumer has it.
 package main
 
 import (
 	"bufio"
 	"context"
-	"encoding/binary"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"log"
 	"math/rand"
 	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 const waitMax = 60 * time.Second
 
 type job struct {
-	Bootstrap        []string
-	Topics           []string
-	Partitions, Rate int
-	Records, Size    int
+	Access                    map[string]string
+	Topics                    []string
+	Partitions, Rate, Records int
+}
+
+// Translates librdkafka's settings.
+func (j *job) connection() []kgo.Opt {
+	seeds := kgo.SeedBrokers(strings.Split(j.Access["bootstrap.servers"], ",")...)
+	if j.Access["security.protocol"] != "SASL_SSL" {
+		return []kgo.Opt{seeds}
+	}
+	authority, err := os.ReadFile(j.Access["ssl.ca.location"])
+	if err != nil {
+		log.Fatal(err)
+	}
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(authority)
+	login := plain.Auth{User: j.Access["sasl.username"], Pass: j.Access["sasl.password"]}
+	return []kgo.Opt{seeds, kgo.DialTLSConfig(&tls.Config{RootCAs: trusted}), kgo.SASL(login.AsMechanism())}
+}
+
+const numberStart, numberDigits = len(`{"number":"`), 10
+
+// Returns about 500 bytes of JSON, which compress as real events do.
+func order(number int, choices *rand.Rand) []byte {
+	text := fmt.Appendf(make([]byte, 0, 600), `{"number":"%0*d","id":"%016x","state":"paid","lines":[`, numberDigits, number, choices.Uint64())
+	for line := range 5 {
+		if line > 0 {
+			text = append(text, ',')
+		}
+		const format = `{"product":"P-%05d","title":"item %d","count":%d,"cents":%d,"currency":"EUR"}`
+		text = fmt.Appendf(text, format, choices.Intn(5000), choices.Intn(300), 1+choices.Intn(4), choices.Intn(20000))
+	}
+	return append(text, "]}"...)
 }
 
 type run struct {
@@ -53,13 +87,13 @@ func (r *run) startService(topic string) *service {
 			made.assigned.Add(int64(sign * len(changed[topic])))
 		}
 	}
-	client, err := kgo.NewClient(
-		kgo.SeedBrokers(r.Bootstrap...), kgo.MetadataMinAge(200*time.Millisecond),
+	client, err := kgo.NewClient(append(r.connection(),
+		kgo.MetadataMinAge(200*time.Millisecond),
 		kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchCompression(kgo.ZstdCompression()),
 		kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic), kgo.FetchMaxWait(500*time.Millisecond),
 		kgo.OnPartitionsAssigned(count(1)), kgo.OnPartitionsRevoked(count(-1)), kgo.OnPartitionsLost(count(-1)),
-	)
+	)...)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -78,7 +112,10 @@ func (r *run) receive(record *kgo.Record) {
 		r.greeted.Add(1)
 		return
 	}
-	number := int(binary.BigEndian.Uint64(record.Value))
+	number, err := strconv.Atoi(string(record.Value[numberStart : numberStart+numberDigits]))
+	if err != nil {
+		log.Fatal(err)
+	}
 	if r.taken[number].CompareAndSwap(0, int64(time.Since(r.due(number)))) {
 		r.arrived.Add(1)
 	} else {
@@ -139,7 +176,7 @@ func main() {
 	r.start.Store(&start)
 	for number := range r.Records {
 		time.Sleep(time.Until(r.due(number)))
-		value := binary.BigEndian.AppendUint64(make([]byte, 0, r.Size), uint64(number))[:r.Size]
+		value := order(number, choices)
 		partition := int32(choices.Intn(r.Partitions))
 		r.send(services[choices.Intn(len(services))], &kgo.Record{Key: []byte(strconv.Itoa(number)), Value: value, Partition: partition})
 	}
