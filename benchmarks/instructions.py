@@ -1,6 +1,6 @@
 """Counts the instructions of three secured nodes for one small Produce and its Fetch: `python -m benchmarks.instructions`. Needs valgrind.
 
-The load of the machine does not change the count. One record is under way at a time, so nothing is shared between requests. Callgrind slows the nodes
+The load of the machine hardly changes the count. One record is under way at a time, so nothing is shared between requests. Callgrind slows the nodes
 down about thirty times, which would give periodic work too much weight. So heartbeats are made rarer, the timers of the event loop are not counted,
 and what idle nodes execute in the same time is subtracted. The kernel is not counted either.
 """
@@ -27,7 +27,6 @@ from benchmarks.processes import Children
 from benchmarks.systems.chronik import OtherVersion
 from benchmarks.systems.security import PREFIX, Security, grant
 
-PARTITIONS = 3
 RECORD = bytes(range(250))
 WARM_RECORDS = 150
 PAUSE_S = 0.05
@@ -61,17 +60,17 @@ class CountedNodes(OtherVersion):
 
 
 class Clients:
-    """A producer, and a consumer that waits at the end of every partition."""
+    """A producer, and a consumer that waits at the end of the topic."""
 
     def __init__(self, nodes: CountedNodes, topic: str) -> None:
         self._topic = topic
         self._producer = Producer({**nodes.access(), **PROMPT, "enable.idempotence": True})
         self._consumer = Consumer({**nodes.access(), "log_level": 0, "group.id": PREFIX, "enable.auto.commit": False, "fetch.wait.max.ms": 30_000})
-        self._consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+        self._consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
 
     def exchange(self, records: int) -> None:
-        for number in range(records):
-            self._producer.produce(self._topic, RECORD, partition=number % PARTITIONS)
+        for _ in range(records):
+            self._producer.produce(self._topic, RECORD)
             unanswered = self._producer.flush(WAIT_S)
             message = self._consumer.poll(WAIT_S)
             if unanswered or message is None or message.value() != RECORD:
@@ -82,10 +81,10 @@ class Clients:
 def measure(nodes: CountedNodes, context: Context, records: int) -> float:
     """Return the instructions for one record."""
     grant(context.admin())
-    clients = Clients(nodes, context.create_topic(PARTITIONS))
+    clients = Clients(nodes, context.create_topic(partitions=1))
     clients.exchange(WARM_RECORDS)
     nodes.control("instrumentation", "on")
-    clients.exchange(PARTITIONS)
+    clients.exchange(3)
     nodes.take_count()
     start = time.monotonic()
     clients.exchange(records)

@@ -19,6 +19,7 @@ from benchmarks.context import kcat
 from benchmarks.processes import Children
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
+from benchmarks.systems.security import Security
 
 
 @pytest.fixture
@@ -166,3 +167,13 @@ def test_kcat_uses_the_same_settings_as_other_consumers() -> None:
 
     command = kcat("h:1", "t", "-c", "5")
     assert all(f"{key}={value}" in command for key, value in READ.items())
+
+
+def test_both_systems_are_secured_by_the_same_properties(children, tmp_path):
+    kafka, ours = Kafka(children), Chronik(children)
+    kafka.ports, ours.ports = {1: (11, 12, 14)}, {1: (11, 12, 13, 14)}
+    kafka.security = ours.security = Security(tmp_path / "ca.pem", tmp_path / "node.pem")
+    assert ours.properties(1) == kafka.properties(1)
+    assert "PLAINTEXT" not in str(ours.properties(1))
+    assert ours.command(1)[-2:] == ["--config", str(ours.properties_file(1))]
+    assert ours.access()["sasl.username"] not in ours.properties(1)["super.users"]
