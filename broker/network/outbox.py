@@ -48,7 +48,7 @@ class Outbox:
             self.on_backlog()
         elif len(parts) == 1:
             transport.write(parts[0])
-        elif size <= _JOIN_BYTES:
+        elif size <= _JOIN_BYTES or self.on_backlog is not None:  # With TLS, each part would be a record of its own.
             transport.write(b"".join(parts))
         else:
             transport.writelines(parts)

@@ -8,14 +8,36 @@ import struct
 import pytest
 
 from broker.network import blocked_by
-from broker.network.outbox import PIECE_BYTES
+from broker.network.outbox import PIECE_BYTES, Outbox
 from broker.network.request import NEVER_FLEXIBLE, Route
+from broker.network.stats import NetworkStats
 from tests.conditions import until
 from tests.unit.network.encrypted import started
 from wal.system import tls_context
 
 PARTS = [b"head", b"", *[random.Random(1).randbytes(1_000_003)] * 24, b"tail"]
 SIZE = sum(map(len, PARTS))
+
+
+def test_the_parts_of_a_response_are_encrypted_together():
+    outbox, written = Outbox(NetworkStats()), []
+    outbox.on_backlog = pytest.fail
+    outbox.parts = [bytes([number]) * 500 for number in range(200)]
+    whole = b"".join(outbox.parts)
+    outbox.size = len(whole)
+    outbox.flush(recording_transport(written))
+    assert written == [whole]
+
+
+def recording_transport(written):
+    class Transport(asyncio.Transport):
+        def write(self, data):
+            written.append(data)
+
+        def writelines(self, parts):
+            written.extend(parts)
+
+    return Transport()
 
 
 @pytest.mark.slow
