@@ -40,6 +40,7 @@ class Context:
         self.pause_ms = 0  # length of a pause of this process that has just ended; the responses of that time may not be read yet
         self.stopped = False
         self.limping = False  # the disk of this node is much slower than those of its peers, so they should win elections
+        self.short_of_cpu = False  # background work on the disk waits, unless a flush needs it
         self.turn_scheduled = False
         self.touched: dict[GroupId, None] = {}
         self.dirty: list[GroupId] = []

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from chronik._base.errors import TemporaryError
 from raft.context import Context
@@ -20,9 +21,9 @@ from wal.entry import GroupId
 
 log = logging.getLogger("chronik_raft")
 
-BACKGROUND_RETRY_MS = 500
-REPORT_EVERY_MS = 60_000
-SEAL_AFTER_MS = 200
+BACKGROUND_RETRY_MS: Final = 500
+REPORT_EVERY_MS: Final = 60_000
+SEAL_AFTER_MS: Final = 200
 """The journal is sealed after this time without a flush. Recovery then knows that the last flush was complete, and reports damage in it."""
 
 Promises = list[tuple[RaftGroup, Message]]
@@ -207,6 +208,8 @@ class Flushing:
     def start_background(self, busy: bool) -> None:
         """Start the next background job, unless one is running. `busy`: see `WalStore.next_background`."""
         if self._background is not None or (self._retry_at_ms and self._clock.now_ms() < self._retry_at_ms):
+            return
+        if self._context.short_of_cpu and self._starved_ms == NEVER:
             return
         job = self._store.next_background(busy)
         if job is not None:

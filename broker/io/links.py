@@ -116,8 +116,27 @@ def own_raft_address(config: NodeConfig) -> str:
     return join_address(host, config.raft_port)
 
 
+class _NoPeers:
+    """Implements `raft.api.Network` for a node that is no part of a cluster."""
+
+    def send_request(self, peer: int, lane: Lane, parts: Sequence[Buffer]) -> bool:
+        return False
+
+    def send_answer(self, peer: int, lane: Lane, parts: Sequence[Buffer]) -> bool:
+        return False
+
+    def ready(self, peer: int, lane: Lane, outgoing: bool) -> bool:
+        return True
+
+    def end_incoming(self, peer: int, lane: Lane) -> None:
+        """There is no connection to close."""
+
+    def send_snapshot(self, peer: int, group: GroupId, index: int, term: int, done: Callable[[bool], None]) -> None:
+        done(False)
+
+
 class Links:
-    """Implements `raft.api.Network`. `peers`: broker id -> "host:port" of the other nodes."""
+    """The connections of this node to the others. `peers`: broker id -> "host:port" of the other nodes."""
 
     def __init__(self, config: NodeConfig, random: Random, fatal: Fatal, connect: Connect = grpc_network) -> None:
         self.seeds = config.seeds
@@ -178,26 +197,13 @@ class Links:
         """The bytes that compression has saved in the messages to other nodes."""
         return self._network.saved_bytes() if self._network is not None else 0
 
-    # raft.api.Network
-
-    def send_request(self, peer: int, lane: Lane, parts: Sequence[Buffer]) -> bool:
-        return self._network is not None and self._network.send_request(peer, lane, parts)
-
-    def send_answer(self, peer: int, lane: Lane, parts: Sequence[Buffer]) -> bool:
-        return self._network is not None and self._network.send_answer(peer, lane, parts)
-
-    def ready(self, peer: int, lane: Lane, outgoing: bool) -> bool:
-        return self._network is None or self._network.ready(peer, lane, outgoing)
-
-    def end_incoming(self, peer: int, lane: Lane) -> None:
-        if self._network is not None:
-            self._network.end_incoming(peer, lane)
+    @property
+    def network(self) -> Network:
+        """For the driver, after `start`."""
+        return self._network or _NoPeers()
 
     def send_snapshot(self, peer: int, group: GroupId, index: int, term: int, done: Callable[[bool], None]) -> None:
-        if self._network is None:
-            done(False)
-        else:
-            self._network.send_snapshot(peer, group, index, term, done)
+        self.network.send_snapshot(peer, group, index, term, done)
 
     # Calls
 

@@ -124,6 +124,7 @@ class KafkaListener:
         self._warnings = 0
         self._warnings_dropped = 0
         self.pressure.subscribe(self._pressure_changed)
+        self.pressure.on_disconnect(self._disconnect_producers)
         self.budget.subscribe(self._memory_changed)
 
     async def start(self, host: str, port: int, reuse_port: bool = False, via: ListenerConfig = PLAIN_LISTENER) -> None:
@@ -263,6 +264,11 @@ class KafkaListener:
     def _pressure_changed(self, paused: bool) -> None:
         for connection in list(self._connections):
             connection.pressure_changed(paused)
+
+    def _disconnect_producers(self) -> None:
+        for connection in list(self._connections):
+            if connection.produces:
+                connection.close()
 
 
 def _dual_stack(port: int, reuse_port: bool) -> socket.socket:

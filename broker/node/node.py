@@ -140,7 +140,7 @@ class Node:
         self._operations = Operations(self.base, self.progress, self.health)
         self._history = History(self.base.stats, self.base.sampler, self.base.wall_time_ms, self._levels)
         watched = (self.health.run, self._watch_groups, self._spread, self._history.run)
-        self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups)
+        self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups, self.base.is_starved)
         self.diagnostics = Diagnostics(self.base, self.progress, self.health.local_tasks, self._gateway_host())
         self._warnings = SettingWarnings()
         self._port_warnings = PortWarnings()
@@ -173,7 +173,7 @@ class Node:
         first_topics = FirstTopics(base)
         jobs = (runner.run, replacement.run, first_topics.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
         await first_topics.create()  # before the first client can ask for them
-        self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs)
+        self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs, starved=base.is_starved)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         base.tasks.spawn(joining.report_level(member))

@@ -19,6 +19,8 @@ log = logging.getLogger("chronik_cluster")
 
 INTERVAL_MS = 500
 RETRY_MS = 60_000
+STARVED_MS = 3_000
+"""A round waits this long, once, while the node needs its little CPU time to hand over its leaderships."""
 REPLICAS_PER_INTERVAL = 2_000
 """With more replicas the jobs run less often, because some of them look at all replicas. This keeps the CPU usage of an idle node low."""
 LAG_WARNING_ENTRIES = 10_000
@@ -34,7 +36,7 @@ class Housekeeping:
     setting or one record of `__meta` could stop all nodes, at each start.
     """
 
-    __slots__ = ("_clock", "_fatal", "_jobs", "_optional", "_replicas", "_resting", "_running")
+    __slots__ = ("_clock", "_fatal", "_jobs", "_optional", "_replicas", "_resting", "_running", "_starved")
 
     def __init__(
         self,
@@ -43,7 +45,9 @@ class Housekeeping:
         fatal: Callable[[BaseException], None],
         optional: Sequence[Job] = (),
         replicas: Sized = (),
+        starved: Callable[[], bool] = bool,
     ) -> None:
+        self._starved = starved
         self._clock = clock
         self._jobs = jobs
         self._optional = optional
@@ -73,7 +77,13 @@ class Housekeeping:
         except Exception as error:  # noqa: BLE001 - an unexpected error ends the node
             self._fatal(error)
             return
-        self._clock.call_later(INTERVAL_MS * (1 + len(self._replicas) // REPLICAS_PER_INTERVAL), self._run)
+        self._clock.call_later(INTERVAL_MS * (1 + len(self._replicas) // REPLICAS_PER_INTERVAL), self._run_or_wait)
+
+    def _run_or_wait(self) -> None:
+        if self._starved():
+            self._clock.call_later(STARVED_MS, self._run)
+        else:
+            self._run()
 
     def _try(self, position: int, job: Job, now: int) -> Steps[None]:
         def report(error: Exception) -> None:

@@ -22,7 +22,7 @@ SHRINK_EVERY_MS, SHRINK_BYTES = 250, 32 << 20
 class MemoryWatch:
     """One per node. Called at each flush and whenever partitions take or propose batches."""
 
-    __slots__ = ("_account", "_clock", "_drained", "_pressure", "_starved", "_store", "_waiting", "pending_bytes", "pending_bytes_max")
+    __slots__ = ("_account", "_clock", "_drained", "_pressure", "_store", "_waiting", "pending_bytes", "pending_bytes_max")
 
     def __init__(
         self, store: WalStore, pressure: Pressure, clock: Clock, account: MemoryAccount, pending_bytes_max: int = PENDING_LIMIT_BYTES
@@ -34,7 +34,6 @@ class MemoryWatch:
         self._account = account
         self._waiting = False
         self._drained = False
-        self._starved = False
         self.pending_bytes = 0
         self.pending_bytes_max = pending_bytes_max
 
@@ -52,23 +51,26 @@ class MemoryWatch:
 
     def set_starved(self, starved: bool) -> None:
         """A node that may be starved of CPU pauses producers, so that it can spend its time on finding out and handing over."""
-        if starved != self._starved:
-            self._starved = starved
+        if starved != self._pressure.starved:
+            self._pressure.starved = starved
             self.check()
+
+    def disconnect_producers(self) -> None:
+        self._pressure.disconnect_producers()
 
     def check(self) -> None:
         store, pressure = self._store, self._pressure
         self._account.set(store.memory_bytes + store.overhead_bytes() + store.cache.size_bytes + self.pending_bytes)
         if self._drained:
             pressure.set(False)
-        elif self._starved:
+        elif pressure.starved:
             pressure.set(True)
         elif pressure.paused:
             if not store.memory_is_short() and self.pending_bytes < self.pending_bytes_max // 2:
                 pressure.set(False)
         elif store.memory_bytes > store.memory_limit_bytes or self.pending_bytes > self.pending_bytes_max:
             pressure.set(True)
-        if not self._waiting and not self._starved and (pressure.paused or store.memory_is_short()):
+        if not self._waiting and not pressure.starved and (pressure.paused or store.memory_is_short()):
             self._waiting = True
             self._clock.call_later(INTERVAL_MS, self._check_again)
 

@@ -100,8 +100,13 @@ class SlowCpu:
 
     def _shed_load(self, shed: bool) -> None:
         """While records pour in, a starved node needs a second for each turn of its loop. So it takes none while it may have to hand over."""
-        self._memory.set_starved(shed)
+        self._set_starved(shed)
         self._driver.post.hold_back_appends(shed)
+
+    def _set_starved(self, starved: bool) -> None:
+        """Pause or resume producers, periodic work, and background work on the disk."""
+        self._memory.set_starved(starved)
+        self._driver.context.short_of_cpu = starved
 
     def _record(self, result: Result) -> None:
         all_starved = result.own <= WELL_PERCENT and not result.winners
@@ -114,12 +119,19 @@ class SlowCpu:
         self._winners = result.winners or {node: result.shares.get(node) or share for node, share in self._winners.items()}
 
     async def _send_clients_away(self, moved: Collection[GroupId]) -> None:
-        """Wait until the first transfer is over; the others end at about the same time. Then let producers get the errors that send them away."""
+        """Wait until the first transfer is over; the others end at about the same time. To refuse the requests that have piled up would take
+        another second, so producers are disconnected. Appends are held back a little longer, while consumers get their errors."""
         if not moved:
             return
         groups = self._driver.groups
+
+        def leads_all() -> bool:
+            return all(one in groups and groups[one].serving for one in moved)
+
         end_ms = self._clock.now_ms() + SHED_MS
-        while self._clock.now_ms() < end_ms and all(one in groups and groups[one].serving for one in moved):  # noqa: ASYNC110 - once per hand-over
+        while self._clock.now_ms() < end_ms and leads_all():  # noqa: ASYNC110 - once per hand-over
             await asyncio.sleep(POLL_S)
-        self._memory.set_starved(False)
+        if not leads_all():
+            self._memory.disconnect_producers()
+        self._set_starved(False)
         await asyncio.sleep(SHED_MS / 1000)

@@ -89,6 +89,10 @@ class NodeBase:
         self.links = Links(config, self.random, self.failure.fail, environment.connect)
         self.controller = Controller(self.node_id, self.machine, self.links.call, self.clock, self.random_id)
 
+    def is_starved(self) -> bool:
+        """See `Pressure.starved`."""
+        return self.pressure.starved
+
     def image(self) -> MetadataImage:
         return self.machine.image
 

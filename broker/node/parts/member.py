@@ -193,7 +193,7 @@ class Member:
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
         optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self._tier, self.remote.prefix.run, self.restores.run]
         optional += [self.backups.run] if self.backups is not None else []
-        return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id)
+        return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 
     def _serve_calls(self, links: Links) -> None:
         """Serve requests of other members."""
@@ -419,7 +419,7 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
     message_bytes = config.network.max_message_size_bytes
     timing = Timing(raft.heartbeat_interval_ms, raft.election_timeout_ms, raft.election_timeout_ms_max)
     limits = CoreLimits(message_bytes, raft.max_in_flight if raft.enable_pipeline else 1, 64 << 20, raft.max_payload_entries)
-    world = World(base.clock, base.sampler.timed(base.disk), base.links, base.random)
+    world = World(base.clock, base.sampler.timed(base.disk), base.links.network, base.random)
     own = NodeIdentity(bytes.fromhex(identity.cluster_id), base.node_id, base.incarnation)
     settings = DriverSettings(
         timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms

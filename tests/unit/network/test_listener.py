@@ -172,6 +172,21 @@ async def test_produce_requests_wait_while_memory_pressure_is_on(node: Node) -> 
     assert len(partition.batches) == 2
 
 
+async def test_only_producers_are_disconnected_and_their_waiting_requests_are_not_stored(node):
+    producer, other = await node.connect(), await node.connect()
+    producer.send(0, 9, produce(batch(b"a")), True)
+    await producer.receive()
+    node.pressure.set(True)
+    producer.send(0, 9, produce(batch(b"b")), True)
+    node.pressure.disconnect_producers()
+    node.pressure.set(False)
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionResetError)):
+        await producer.receive()
+    other.send(3, 9, MetadataRequest(topics=None).encode(9), True)
+    await other.receive()
+    assert len(node.broker.partitions.by_name[("events", 0)].batches) == 1
+
+
 async def test_metadata_returns_the_address_that_the_client_connected_to(node: Node) -> None:
     wire = await node.connect()
     wire.send(3, 9, MetadataRequest(topics=None).encode(9), True)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from broker.io.steps import TURN, Steps
-from broker.replicas.housekeeping import INTERVAL_MS, LAG_WARNING_ENTRIES, RETRY_MS, Housekeeping, LagWarnings
+from broker.replicas.housekeeping import INTERVAL_MS, LAG_WARNING_ENTRIES, RETRY_MS, STARVED_MS, Housekeeping, LagWarnings
 from chronik._base.errors import InvariantError
 from raft.core.core import Role
 from tests.clock import ManualClock
@@ -33,6 +33,13 @@ class Jobs:
 
     def other(self, _now_ms: int) -> None:
         self.calls["other"] += 1
+
+
+def test_a_starved_node_postpones_each_round_only_once():
+    clock, times = ManualClock(), []
+    Housekeeping(clock, (times.append,), pytest.fail, starved=lambda: True).start()
+    clock.advance(2 * (INTERVAL_MS + STARVED_MS))
+    assert [time - times[0] for time in times] == [0, INTERVAL_MS + STARVED_MS, 2 * (INTERVAL_MS + STARVED_MS)]
 
 
 def test_an_unexpected_error_of_an_optional_job_neither_ends_the_node_nor_the_other_jobs() -> None:
