@@ -258,6 +258,10 @@ class RaftGroup:
             self.touch()
         self.eager_commit = eager
 
+    def majority(self) -> int:
+        membership = self.core.membership
+        return max(len(membership.voters), len(membership.voters_outgoing)) // 2 + 1
+
     def replicas(self) -> list[ReplicaStatus]:
         core, context = self.core, self._context
         now, membership = context.clock.now_ms(), core.membership

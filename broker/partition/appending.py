@@ -28,7 +28,7 @@ from broker.partition.config import ANY_RECORD_BYTES, MAX_ENTRY_BYTES, TopicConf
 from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.copy_state import NOT_COPIED, PROMOTED
 from broker.partition.expiry import ProducerExpiry
-from broker.partition.isr import InSyncReplicas, majority, stored_on
+from broker.partition.isr import InSyncReplicas, stored_on
 from broker.partition.preparing import Preparer
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.producers import ProducerTable, SequenceGapError
@@ -49,6 +49,7 @@ ENTRY_BATCHES_MAX: Final = 2_000
 GAP_GRACE_MS: Final = 5_000
 """A client has several requests in flight when the first is refused. The others arrive within milliseconds, the retry a little later."""
 _SLICE_BYTES: Final = 16 * 1024 * 1024
+_NO_ERROR: Final = ErrorCode.NONE
 
 NOT_LEADER: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="this broker does not lead the partition; nothing was appended")
 _UNKNOWN: Final = AppendResult(
@@ -308,7 +309,7 @@ class Appender:
         if acks == -1:
             wanted = self.config.min_insync_replicas
             if wanted > 1:
-                have = self._isr.count(group, self._context.clock.now_ms(), self.config.replica_lag_time_max_ms)
+                have = self._isr.count(group, self._context.clock.now_ms(), self.config.replica_lag_time_max_ms, wanted)
                 if have < wanted:
                     text = f"{have} replicas are in sync, min.insync.replicas is {wanted}; nothing was appended"
                     return AppendResult(ErrorCode.NOT_ENOUGH_REPLICAS, message=text)
@@ -531,6 +532,8 @@ class Appender:
         end_offset = self._marks.high_watermark
         while self._flush_bounds and self._flush_bounds[0] <= end_offset:
             del self._flush_bounds[0]
+        if not self.waiting:  # as on every follower
+            return
         ready = self._waiting_commit.take(end_offset)
         if ready and self._needs_more_replicas(index):
             self._waiting_isr.extend((index, waiting) for waiting in ready)
@@ -558,13 +561,13 @@ class Appender:
 
     def on_progress(self) -> None:
         self._maybe_drop_refused()
-        self._isr.invalidate()
+        self._isr.note_progress()
         if self._waiting_isr:
             self._settle_isr()
 
     def _needs_more_replicas(self, index: int) -> bool:
         wanted = self.config.min_insync_replicas
-        return wanted > 1 and wanted > majority(self.group) and stored_on(self.group, index) < wanted
+        return wanted > 1 and wanted > self.group.majority() and stored_on(self.group, index) < wanted
 
     def _settle_isr(self) -> None:
         ready: list[WaitingAppend] = []
@@ -583,10 +586,10 @@ class Appender:
         for _, append in waiting:
             append.done(_TOO_FEW_REPLICAS)
 
-    def _succeed(self, ready: Sequence[WaitingAppend]) -> None:
+    def _succeed(self, ready: list[WaitingAppend]) -> None:
         log_start_offset = self._marks.log_start_offset
         for waiting in ready:
-            waiting.done(AppendResult(ErrorCode.NONE, waiting.base_offset, log_start_offset, waiting.log_append_time_ms))
+            waiting.done(AppendResult(_NO_ERROR, waiting.base_offset, log_start_offset, waiting.log_append_time_ms))
 
     def lead(self) -> None:
         """Start to lead. The no-op of the term, and everything before it, is applied."""

@@ -2,29 +2,38 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from raft.api import Group, ReplicaStatus
 
-_KEEP_MS = 100
+_KEEP_MS: Final = 100
 
 
 class InSyncReplicas:
-    """Number of in-sync replicas. Counted at most every 100 ms, unless a replica made progress."""
+    """Number of in-sync replicas. Counted at most every 100 ms, unless there were too few and a replica has made progress."""
 
-    __slots__ = ("_count", "_counted_at_ms", "_lag_time_max_ms")
+    __slots__ = ("_count", "_counted_at_ms", "_lag_time_max_ms", "_progressed")
 
     def __init__(self) -> None:
         self._count = 0
         self._counted_at_ms = -1
         self._lag_time_max_ms = -1
+        self._progressed = False
 
     def invalidate(self) -> None:
         self._counted_at_ms = -1
 
-    def count(self, group: Group, now_ms: int, lag_time_max_ms: int) -> int:
-        if self._counted_at_ms < 0 or now_ms - self._counted_at_ms > _KEEP_MS or lag_time_max_ms != self._lag_time_max_ms:
+    def note_progress(self) -> None:
+        self._progressed = True
+
+    def count(self, group: Group, now_ms: int, lag_time_max_ms: int, wanted: int) -> int:
+        is_old = self._counted_at_ms < 0 or now_ms - self._counted_at_ms > _KEEP_MS or lag_time_max_ms != self._lag_time_max_ms
+        may_be_enough_now = self._progressed and self._count < wanted
+        if is_old or may_be_enough_now:
             self._count = len(members(group, now_ms, lag_time_max_ms))
             self._counted_at_ms = now_ms
             self._lag_time_max_ms = lag_time_max_ms
+            self._progressed = False
         return self._count
 
 
@@ -45,12 +54,6 @@ def stored_on(group: Group, index: int) -> int:
     replicas = group.replicas()
     count = 1 if _leader_votes(group, replicas) and group.log.flushed_index >= index else 0
     return count + sum(1 for replica in replicas if replica.voter and replica.node != group.leader and replica.match_index >= index)
-
-
-def majority(group: Group) -> int:
-    replicas = group.replicas()
-    others = sum(1 for replica in replicas if replica.voter and replica.node != group.leader)
-    return (others + (1 if _leader_votes(group, replicas) else 0)) // 2 + 1
 
 
 def _leader_votes(group: Group, replicas: list[ReplicaStatus]) -> bool:

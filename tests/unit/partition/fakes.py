@@ -181,6 +181,9 @@ class FakeGroup:
     def hasten_commits(self, eager: bool) -> None:
         self.eager_commit = eager
 
+    def majority(self) -> int:
+        return len(self.voters) // 2 + 1
+
     def replicas(self) -> list[ReplicaStatus]:
         return [ReplicaStatus(n, True, self.log.flushed_index if n == self.leader else self.match[n], 0, self.at_end[n]) for n in self.voters]
 

@@ -242,6 +242,14 @@ class TestMinInsyncReplicas:
         assert replica.append(batch())[0].error is ErrorCode.NOT_ENOUGH_REPLICAS
         assert replica.append(batch(), acks=1) == [], "does not apply to acks=1"
 
+    def test_a_replica_that_catches_up_counts_at_once(self):
+        replica = self.three(2)
+        replica.group.match = dict.fromkeys((1, 2, 3), 0)
+        assert replica.append(batch())[0].error is ErrorCode.NOT_ENOUGH_REPLICAS
+        replica.group.match[2] = replica.group.log.last_index
+        replica.partition.on_progress()
+        assert replica.append(batch()) == []
+
     def test_replica_that_caught_up_recently_is_in_sync(self) -> None:
         replica = self.three(2)
         replica.group.match = dict.fromkeys((1, 2, 3), 0)
