@@ -10,7 +10,8 @@ memory is always proportional to the input.
 
 from __future__ import annotations
 
-from itertools import islice
+from collections.abc import Callable
+from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -24,20 +25,19 @@ from wal.entry import RANGE, RANGE_BYTES, Buffer, Entry, EntryKind, GroupId
 MAX_MESSAGES = 65_536
 """Limit of messages, entries and announcements in one batch. It limits the memory that decoding allocates."""
 
-_PREFIX: Final = Struct("<2s16scIcQcQcI")  # fields 1 to 5 with their tags
+_PREFIX: Final = Struct("<H16sBIBQBQBI")  # fields 1 to 5 with their tags
 _CHECKED: Final = Struct("<16sIQQ")  # what headers_crc covers before the tables
 _MESSAGE: Final = Struct("<20sBBxxI7q")
 _ENTRY: Final = Struct("<BxxxIIIqqq")
 _NEWS: Final = Struct("<20sqIHxx")
 _NODE: Final = Struct("<I")
 _NOBODY: Final = 0xFFFFFFFF
-_ECHO: Final = Struct("<Q")
 
-_TAG_CLUSTER: Final = b"\x0a\x10"
-_TAG_SENDER: Final = b"\x15"
-_TAG_INCARNATION: Final = b"\x19"
-_TAG_BEAT: Final = b"\x21"
-_TAG_CRC: Final = b"\x2d"
+_TAG_CLUSTER: Final = 0x100A  # and the length, 16
+_TAG_SENDER: Final = 0x15
+_TAG_INCARNATION: Final = 0x19
+_TAG_BEAT: Final = 0x21
+_TAG_CRC: Final = 0x2D
 _TAG_MESSAGES: Final = b"\x32"
 _TAG_ENTRIES: Final = b"\x3a"
 _TAG_NEWS: Final = b"\x42"
@@ -45,10 +45,20 @@ _TAG_ECHO: Final = b"\x49"
 _TAG_PAYLOAD: Final = b"\x7a"
 _PREFIX_TAGS: Final = (_TAG_CLUSTER, _TAG_SENDER, _TAG_INCARNATION, _TAG_BEAT, _TAG_CRC)
 
-_TYPES: list[MessageType | None] = [None] * 256
-for _type in MessageType:
-    _TYPES[_type] = _type
-_LAST_KIND: Final = max(EntryKind)
+# Compiled code reaches these without a lookup by name, and knows the types of what they return.
+_PREFIX_BYTES: Final = _PREFIX.size
+_MESSAGE_BYTES: Final = _MESSAGE.size
+_ENTRY_BYTES: Final = _ENTRY.size
+_pack_prefix: Final = _PREFIX.pack
+_pack_checked: Final = _CHECKED.pack
+_pack_message: Final = _MESSAGE.pack
+_pack_entry: Final = _ENTRY.pack
+_unpack_prefix: Final[Callable[[bytes], tuple[int, bytes, int, int, int, int, int, int, int, int]]] = _PREFIX.unpack_from
+_unpack_message: Final[Callable[[bytes, int], tuple[GroupId, int, int, int, int, int, int, int, int, int, int]]] = _MESSAGE.unpack_from
+_unpack_entry: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int, int]]] = _ENTRY.unpack_from
+
+_TYPES: Final = {int(kind): kind for kind in MessageType}
+_LAST_KIND: Final = int(max(EntryKind))
 _LAST_FLAGS: Final = 3
 _APPEND: Final = MessageType.APPEND
 
@@ -95,6 +105,29 @@ class NodeIdentity(NamedTuple):
     incarnation: int
 
 
+_identity: Final[Callable[[bytes, int, int], NodeIdentity]] = lru_cache(maxsize=256)(NodeIdentity)
+"""Finding the identity of a peer again costs a third of making it."""
+
+
+class _Fields:
+    """The fields of a received message. The tables are copies, because `bytes` are faster to read; the payload stays where it is."""
+
+    __slots__ = ("beat", "cluster_id", "crc", "echo", "entries", "incarnation", "messages", "news", "payload_end", "payload_start", "sender")
+
+    def __init__(self) -> None:
+        self.cluster_id = b""
+        self.sender = 0
+        self.incarnation = 0
+        self.beat = 0
+        self.crc = 0
+        self.echo = 0
+        self.messages = b""
+        self.entries = b""
+        self.news = b""
+        self.payload_start = 0
+        self.payload_end = 0
+
+
 def encode_batch(identity: NodeIdentity, batch: Batch, out: list[Buffer] | None = None) -> list[Buffer]:
     """Append the parts of one transport message to `out` (None = a new list) and return it. Joined, they are the message.
 
@@ -103,113 +136,122 @@ def encode_batch(identity: NodeIdentity, batch: Batch, out: list[Buffer] | None 
     """
     heads: list[bytes] = []
     rows: list[bytes] = []
-    chunks: list[Buffer] = []
+    result: list[Buffer] = [b""]  # the place of the headers
     payload_size = 0
-    pack_message = _MESSAGE.pack
-    pack_entry = _ENTRY.pack
+    chunks_size = 0
     for group, m in batch.messages:
         entries = m.entries
-        heads.append(
-            pack_message(
-                group, m.type, m.reject | (m.transfer << 1), len(entries), m.sender, m.receiver, m.term, m.index, m.log_term, m.commit, m.hint_index
-            )
-        )
+        count = len(entries)
+        flags = (1 if m.reject else 0) | (2 if m.transfer else 0)
+        heads.append(_pack_message(group, m.type, flags, count, m.sender, m.receiver, m.term, m.index, m.log_term, m.commit, m.hint_index))
+        if not count:
+            continue
         for e in entries:
-            size = e.size
-            rows.append(pack_entry(e.kind, e.record_count, size, e.payload_crc, e.term, e.index, e.base_offset))
-            payload_size += size
-            chunks += e.chunks
-    if len(heads) > MAX_MESSAGES or len(rows) > MAX_MESSAGES or len(batch.news) > MAX_MESSAGES:
+            rows.append(_pack_entry(e.kind, e.record_count, e.size, e.payload_crc, e.term, e.index, e.base_offset))
+            payload_size += e.size
+            for chunk in e.chunks:
+                chunks_size += len(chunk)
+                result.append(chunk)
+    most = MAX_MESSAGES
+    if len(heads) > most or len(rows) > most or len(batch.news) > most:
         check(False, "a transport message exceeds the limit of Raft messages")
-    if sum(map(len, chunks)) != payload_size:
+    if chunks_size != payload_size:
         check(False, "the size of an entry differs from the size of its chunks")
-    messages = b"".join(heads)
-    table = b"".join(rows)
-    news = _encode_news(batch.news) if batch.news else b""
-    crc = crc32c(_CHECKED.pack(identity.cluster_id, identity.node, identity.incarnation, batch.beat))
-    crc = crc32c(news, crc32c(table, crc32c(messages, crc)))
-    if batch.echo:
-        crc = crc32c(_ECHO.pack(batch.echo), crc)
-    parts = [
-        _PREFIX.pack(
-            _TAG_CLUSTER,
-            identity.cluster_id,
-            _TAG_SENDER,
-            identity.node,
-            _TAG_INCARNATION,
-            identity.incarnation,
-            _TAG_BEAT,
-            batch.beat,
-            _TAG_CRC,
-            crc,
-        )
-    ]
-    if batch.echo:
-        parts += (_TAG_ECHO, _ECHO.pack(batch.echo))
-    if messages:
-        parts += (_TAG_MESSAGES, _varint(len(messages)), messages)
-    if table:
-        parts += (_TAG_ENTRIES, _varint(len(table)), table)
-    if news:
-        parts += (_TAG_NEWS, _varint(len(news)), news)
-    if payload_size:
-        parts += (_TAG_PAYLOAD, _varint(payload_size))
-    head = b"".join(parts)
+    messages = heads[0] if len(heads) == 1 else b"".join(heads)
+    table = b"".join(rows) if rows else b""
+    result[0] = _encode_headers(identity, batch, messages, table, payload_size)
     if out is None:
-        return [head, *chunks]
-    out.append(head)
-    out += chunks
+        return result
+    out += result
     return out
+
+
+def _encode_headers(identity: NodeIdentity, batch: Batch, messages: bytes, entries: bytes, payload_size: int) -> bytes:
+    """All that comes before the payloads."""
+    cluster_id, sender, incarnation = identity
+    news = _encode_news(batch.news) if batch.news else b""
+    echo = batch.echo.to_bytes(8, "little") if batch.echo else b""
+    crc = crc32c(b"".join([_pack_checked(cluster_id, sender, incarnation, batch.beat), messages, entries, news, echo]))
+    parts = [_pack_prefix(_TAG_CLUSTER, cluster_id, _TAG_SENDER, sender, _TAG_INCARNATION, incarnation, _TAG_BEAT, batch.beat, _TAG_CRC, crc)]
+    if echo:
+        parts.append(_TAG_ECHO)
+        parts.append(echo)
+    if len(messages):
+        _add_table(parts, _TAG_MESSAGES, messages)
+    if len(entries):
+        _add_table(parts, _TAG_ENTRIES, entries)
+    if len(news):
+        _add_table(parts, _TAG_NEWS, news)
+    if payload_size:
+        parts.append(_TAG_PAYLOAD)
+        parts.append(_varint(payload_size))
+    return b"".join(parts)
+
+
+def _add_table(parts: list[bytes], tag: bytes, table: bytes) -> None:
+    parts.append(tag)
+    parts.append(_varint(len(table)))
+    parts.append(table)
 
 
 def decode_batch(data: memoryview) -> tuple[NodeIdentity, Batch]:
     """Decode one transport message. Payloads are slices of `data`, which must not change afterwards. Raises WireError if it is malformed."""
-    identity, beat, crc, echo, messages, table, news, payload = _walk(data)
-    if len(identity.cluster_id) != 16:
-        raise WireError(f"the cluster id has {len(identity.cluster_id)} bytes instead of 16")
-    found = crc32c(_CHECKED.pack(*identity, beat))
-    found = crc32c(news, crc32c(table, crc32c(messages, found)))
-    if (crc32c(_ECHO.pack(echo), found) if echo else found) != crc:
+    fields = _walk(_bytes_of(data))
+    if len(fields.cluster_id) != 16:
+        raise WireError(f"the cluster id has {len(fields.cluster_id)} bytes instead of 16")
+    checked = _pack_checked(fields.cluster_id, fields.sender, fields.incarnation, fields.beat)
+    echo = fields.echo.to_bytes(8, "little") if fields.echo else b""
+    if crc32c(b"".join([checked, fields.messages, fields.entries, fields.news, echo])) != fields.crc:
         raise WireError("the headers of the message do not match their checksum")
-    if len(messages) % _MESSAGE.size or len(table) % _ENTRY.size:
+    if len(fields.messages) % _MESSAGE_BYTES or len(fields.entries) % _ENTRY_BYTES:
         raise WireError("a table of the message ends with an incomplete row")
-    if len(messages) // _MESSAGE.size > MAX_MESSAGES or len(table) // _ENTRY.size > MAX_MESSAGES:
+    if max(len(fields.messages) // _MESSAGE_BYTES, len(fields.entries) // _ENTRY_BYTES) > MAX_MESSAGES:
         raise WireError(f"more than {MAX_MESSAGES} rows in one message")
-    return identity, Batch(_decode_messages(messages, table, payload), beat, _decode_news(news) if len(news) else [], echo)
+    news = _decode_news(fields.news) if len(fields.news) else []
+    return _identity(fields.cluster_id, fields.sender, fields.incarnation), Batch(_decode_messages(fields, data), fields.beat, news, fields.echo)
 
 
-def _decode_messages(messages: memoryview, table: memoryview, payload: memoryview) -> list[tuple[GroupId, Message]]:
-    rows = _ENTRY.iter_unpack(table)
-    rows_left = len(table) // _ENTRY.size
-    position = 0
-    payload_size = len(payload)
+def _bytes_of(data: memoryview) -> bytes:
+    """Copies nothing for a view of a whole `bytes`, which is what the transport passes."""
+    whole = data.obj
+    return whole if isinstance(whole, bytes) and len(whole) == len(data) else bytes(data)
+
+
+def _decode_messages(fields: _Fields, data: memoryview) -> list[tuple[GroupId, Message]]:
+    row = 0
+    rows_end = len(fields.entries)
+    position = fields.payload_start
     result: list[tuple[GroupId, Message]] = []
-    for group, type_code, flags, count, sender, receiver, term, index, log_term, commit, hint_index in _MESSAGE.iter_unpack(messages):
-        type_ = _TYPES[type_code]
+    for number in range(len(fields.messages) // _MESSAGE_BYTES):
+        group, type_code, flags, count, sender, receiver, term, index, log_term, commit, hint_index = _unpack_message(
+            fields.messages, number * _MESSAGE_BYTES
+        )
+        type_ = _TYPES.get(type_code)
         if type_ is None or flags > _LAST_FLAGS or (sender | receiver | term | index | log_term | commit | hint_index) < 0:
             raise WireError(f"invalid message header: type {type_code}, flags {flags}, term {term}, index {index}")
+        if count and (row + count * _ENTRY_BYTES > rows_end or type_ is not _APPEND):
+            raise WireError(f"a message of type {type_code} claims {count} entries, {(rows_end - row) // _ENTRY_BYTES} are left")
         entries: list[Entry] = []
-        if count:
-            if count > rows_left or type_ is not _APPEND:
-                raise WireError(f"a message of type {type_code} claims {count} entries, {rows_left} are left")
-            rows_left -= count
-            expected = index
-            for kind, record_count, size, payload_crc, entry_term, entry_index, base_offset in islice(rows, count):
-                expected += 1
-                end = position + size
-                if kind == RANGE:
-                    _check_range(payload[position:end], entry_index, expected, not entries)
-                    expected = entry_index
-                if kind > _LAST_KIND or entry_index != expected or base_offset < 0 or entry_term < 0 or end > payload_size:
-                    raise WireError(f"invalid entry header: kind {kind}, index {entry_index} (expected {expected}), size {size}")
-                chunk = payload[position:end]
-                if crc32c(chunk) != payload_crc:
-                    raise WireError(f"the payload of entry {entry_term}/{entry_index} does not match its checksum")
-                entries.append(Entry(entry_term, entry_index, kind, (chunk,) if size else (), size, payload_crc, base_offset, record_count))
-                position = end
-        result.append((group, Message(type_, sender, receiver, term, index, log_term, commit, entries, bool(flags & 1), hint_index, bool(flags & 2))))
-    if rows_left or position != payload_size:
-        raise WireError(f"{rows_left} entries and {payload_size - position} payload bytes do not belong to any message")
+        expected = index
+        for _ in range(count):
+            kind, record_count, size, payload_crc, entry_term, entry_index, base_offset = _unpack_entry(fields.entries, row)
+            row += _ENTRY_BYTES
+            expected += 1
+            end = position + size
+            chunk = data[position : min(end, fields.payload_end)]
+            if kind == RANGE:
+                _check_range(chunk, entry_index, expected, not entries)
+                expected = entry_index
+            if kind > _LAST_KIND or entry_index != expected or base_offset < 0 or entry_term < 0 or end > fields.payload_end:
+                raise WireError(f"invalid entry header: kind {kind}, index {entry_index} (expected {expected}), size {size}")
+            if crc32c(chunk) != payload_crc:
+                raise WireError(f"the payload of entry {entry_term}/{entry_index} does not match its checksum")
+            entries.append(Entry(entry_term, entry_index, kind, (chunk,) if size else (), size, payload_crc, base_offset, record_count))
+            position = end
+        result.append((group, Message(type_, sender, receiver, term, index, log_term, commit, entries, flags & 1 > 0, hint_index, flags & 2 > 0)))
+    if row != rows_end or position != fields.payload_end:
+        rows_left = (rows_end - row) // _ENTRY_BYTES
+        raise WireError(f"{rows_left} entries and {fields.payload_end - position} payload bytes do not belong to any message")
     return result
 
 
@@ -230,7 +272,7 @@ def _encode_news(news: list[LeaderNews]) -> bytes:
     return b"".join(parts)
 
 
-def _decode_news(data: memoryview) -> list[LeaderNews]:
+def _decode_news(data: bytes) -> list[LeaderNews]:
     result: list[LeaderNews] = []
     position = 0
     end = len(data)
@@ -249,17 +291,16 @@ def _decode_news(data: memoryview) -> list[LeaderNews]:
 
 
 def _varint(value: int) -> bytes:
-    if value < 0x80:
-        return value.to_bytes(1, "little")
-    out = bytearray()
+    encoded = 0
+    shift = 0
     while value >= 0x80:
-        out.append(value & 0x7F | 0x80)
+        encoded |= (value & 0x7F | 0x80) << shift
         value >>= 7
-    out.append(value)
-    return bytes(out)
+        shift += 8
+    return (encoded | value << shift).to_bytes(shift // 8 + 1, "little")
 
 
-def _read_varint(data: memoryview, position: int, end: int) -> tuple[int, int]:
+def _read_varint(data: bytes, position: int, end: int) -> tuple[int, int]:
     """Decode a protobuf varint of at most 10 bytes; returns the number and the position after it."""
     value = shift = 0
     while position < end and shift < 70:
@@ -272,47 +313,29 @@ def _read_varint(data: memoryview, position: int, end: int) -> tuple[int, int]:
     raise WireError("a varint is incomplete or longer than 10 bytes")
 
 
-def _walk(data: memoryview) -> tuple[NodeIdentity, int, int, int, memoryview, memoryview, memoryview, memoryview]:
+def _walk(data: bytes) -> _Fields:
     """Find the fields by the rules of protobuf: any order, the last of a kind counts, missing ones are zero, unknown ones are skipped."""
-    cluster_id: bytes | memoryview = b""
-    numbers = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
-    messages = table = news = payload = data[:0]
-    position, end = 0, len(data)
-    if end >= _PREFIX.size:
-        row = _PREFIX.unpack_from(data)
-        if row[::2] == _PREFIX_TAGS:  # as encode_batch writes it
-            _, cluster_id, _, numbers[2], _, numbers[3], _, numbers[4], _, numbers[5] = row
-            position = _PREFIX.size
+    fields = _Fields()
+    position = _take_prefix(fields, data)
+    end = len(data)
     while position < end:
         tag = data[position]
         position += 1
         if tag >= 0x80:
             tag, position = _read_varint(data, position - 1, end)
-        field, wire_type = tag >> 3, tag & 7
+        field = tag >> 3
+        wire_type = tag & 7
         if wire_type == 2:
             size, position = _read_varint(data, position, end)
             if size > end - position:
                 raise WireError(f"field {field} claims {size} bytes, {end - position} are left")
-            block = data[position : position + size]
+            _take_block(fields, field, data, position, position + size)
             position += size
-            if field == 6:
-                messages = block
-            elif field == 7:
-                table = block
-            elif field == 8:
-                news = block
-            elif field == 15:
-                payload = block
-            elif field == 1:
-                cluster_id = block
         elif wire_type == 1 or wire_type == 5:
             width = 8 if wire_type == 1 else 4
             if width > end - position:
                 raise WireError(f"field {field} is incomplete")
-            if 2 <= field <= 5 or field == 9:
-                if (width == 8) != (field == 3 or field == 4 or field == 9):
-                    raise WireError(f"field {field} has the wrong type")
-                numbers[field] = int.from_bytes(data[position : position + width], "little")
+            _take_number(fields, field, data, position, width)
             position += width
         elif wire_type == 0:
             _, position = _read_varint(data, position, end)
@@ -320,4 +343,51 @@ def _walk(data: memoryview) -> tuple[NodeIdentity, int, int, int, memoryview, me
             raise WireError(f"field {field} has the wire type {wire_type}")
         if not field:
             raise WireError("a field without a number")
-    return NodeIdentity(bytes(cluster_id), numbers[2], numbers[3]), numbers[4], numbers[5], numbers[9], messages, table, news, payload
+    return fields
+
+
+def _take_prefix(fields: _Fields, data: bytes) -> int:
+    """Read the first five fields at once, if they are as `encode_batch` writes them. Returns the position of the next field."""
+    if len(data) < _PREFIX_BYTES:
+        return 0
+    first, cluster_id, second, sender, third, incarnation, fourth, beat, fifth, crc = _unpack_prefix(data)
+    if (first, second, third, fourth, fifth) != _PREFIX_TAGS:
+        return 0
+    fields.cluster_id = cluster_id
+    fields.sender = sender
+    fields.incarnation = incarnation
+    fields.beat = beat
+    fields.crc = crc
+    return _PREFIX_BYTES
+
+
+def _take_block(fields: _Fields, field: int, data: bytes, start: int, end: int) -> None:
+    if field == 1:
+        fields.cluster_id = data[start:end]
+    elif field == 6:
+        fields.messages = data[start:end]
+    elif field == 7:
+        fields.entries = data[start:end]
+    elif field == 8:
+        fields.news = data[start:end]
+    elif field == 15:
+        fields.payload_start = start
+        fields.payload_end = end
+
+
+def _take_number(fields: _Fields, field: int, data: bytes, start: int, width: int) -> None:
+    if not (2 <= field <= 5 or field == 9):
+        return
+    if (width == 4) != (field == 2 or field == 5):
+        raise WireError(f"field {field} has the wrong type")
+    value = int.from_bytes(data[start : start + width], "little")
+    if field == 2:
+        fields.sender = value
+    elif field == 3:
+        fields.incarnation = value
+    elif field == 4:
+        fields.beat = value
+    elif field == 5:
+        fields.crc = value
+    else:
+        fields.echo = value

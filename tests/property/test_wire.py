@@ -85,6 +85,7 @@ def test_round_trip(who: NodeIdentity, batch: Batch) -> None:
     found, decoded = decode_batch(memoryview(data))
     assert found == who
     assert plain(decoded) == plain(batch)
+    assert plain(decode_batch(memoryview(b"before" + data)[6:])[1]) == plain(batch)
     for _, message in decoded.messages:
         assert type(message.type) is MessageType
         for entry in message.entries:
