@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from itertools import islice
+from typing import Final
 
 from raft import log_messages
 from raft.api import Lane
@@ -24,8 +25,8 @@ from wal.entry import Entry, GroupId
 
 log = logging.getLogger("chronik_raft")
 
-GROUPS_PER_BEAT = 1000
-WAITING_APPENDS_MAX = 1000
+GROUPS_PER_BEAT: Final = 1000
+WAITING_APPENDS_MAX: Final = 1000
 """If more appends wait in the outbox for a peer, nothing is sent again: what it seems to miss is still in the outbox."""
 
 

@@ -10,7 +10,7 @@ term or leader, or when the peer stops sending heartbeats.
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raft.api import Lane
 from raft.core.message import Message
@@ -18,11 +18,11 @@ from raft.slack import DELAYS_PER_RESPONSE, Slack
 from raft.wire import LeaderNews
 from wal.entry import GroupId
 
-NEVER = -1
-BEATS_REMEMBERED = 256
-BEATS_PER_DELAY = 3
+NEVER: Final = -1
+BEATS_REMEMBERED: Final = 256
+BEATS_PER_DELAY: Final = 3
 """A congested peer gets about this many heartbeats in the time that it needs to respond to one."""
-FEW_PEERS = 2
+FEW_PEERS: Final = 2
 """With more, only those that follow one of our groups get every heartbeat."""
 
 

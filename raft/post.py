@@ -34,8 +34,6 @@ ANSWERS: Final = frozenset(
     )
 )
 Outbox = list[tuple[GroupId, Message]]
-CONTROL: Final = Lane.CONTROL
-DATA: Final = Lane.DATA
 
 DATA_MESSAGES_IN_FLIGHT: Final = 2
 """Limit of data messages that a peer has not fsynced yet. Later appends wait and are sent together: load makes messages larger, not more numerous."""
@@ -94,10 +92,10 @@ class Post:
             if peer.into[lane]:
                 peer.answers[lane].append((group.group_id, message))
         elif peer.out[lane]:
-            if lane == DATA:
+            if lane == Lane.DATA:
                 for entry in message.entries:
                     peer.waiting_bytes += entry.size
-                if peer.waiting_bytes > self.max_waiting_bytes and message.entries and peer.requests[DATA]:
+                if peer.waiting_bytes > self.max_waiting_bytes and message.entries and peer.requests[Lane.DATA]:
                     self._refuse_append(peer, group, message)
                     return
             peer.requests[lane].append((group.group_id, message))
@@ -122,23 +120,25 @@ class Post:
         Responses to a peer's appends are sent together with our appends to that peer, if there are any. This saves a message. A congested peer gets
         requests of the control lane only with heartbeats.
         """
-        ready = self.network.ready
+        network = self.network
         for peer in self.peers.values():
-            requests, answers = peer.requests, peer.answers
-            if requests[CONTROL] and not peer.congested and ready(peer.node, CONTROL, True):
-                self._send_batch(peer, CONTROL, Batch(self._last_requests(peer)))
+            data_requests, control_requests = peer.requests
+            data_answers, control_answers = peer.answers
+            if control_requests and not peer.congested and network.ready(peer.node, Lane.CONTROL, True):
+                self._send_batch(peer, Lane.CONTROL, Batch(self._last_requests(peer)))
             beat = peer.beat_to_answer
-            if (beat or answers[CONTROL]) and ready(peer.node, CONTROL, False):
+            if (beat or control_answers) and network.ready(peer.node, Lane.CONTROL, False):
                 peer.beat_to_answer = 0
-                self._send_answers(peer, CONTROL, beat)  # notices in the outbox must arrive before the response to the heartbeat
-            if requests[DATA] and self._may_send_data(peer) and ready(peer.node, DATA, True):
-                messages, requests[DATA] = requests[DATA], []
+                self._send_answers(peer, Lane.CONTROL, beat)  # notices in the outbox must arrive before the response to the heartbeat
+            if data_requests and self._may_send_data(peer) and network.ready(peer.node, Lane.DATA, True):
+                peer.requests[Lane.DATA] = []
                 size, peer.waiting_bytes = peer.waiting_bytes, 0
-                self._send_data(peer, messages, size)
+                self._send_data(peer, data_requests, size)
+                data_answers = peer.answers[Lane.DATA]  # some have travelled with the appends
                 if size > TRAVELLING_BYTES_MAX:
                     peer.large_number = peer.data_sent
             echo = peer.data_flushed if peer.data_flushed != peer.data_echoed and not self._holding_back else 0
-            if (echo or answers[DATA]) and ready(peer.node, DATA, False) and self._send_answers(peer, DATA, echo):
+            if (echo or data_answers) and network.ready(peer.node, Lane.DATA, False) and self._send_answers(peer, Lane.DATA, echo):
                 peer.data_echoed = echo or peer.data_echoed
 
     def hold_back_appends(self, hold: bool) -> None:
@@ -176,7 +176,7 @@ class Post:
                 peer.answers[lane] = messages
                 return False
             messages = messages[MESSAGES_MAX:]
-        promise_ms = peer.promise_ms if number and lane == CONTROL else 0
+        promise_ms = peer.promise_ms if number and lane == Lane.CONTROL else 0
         if not self.network.send_answer(peer.node, lane, encode_batch(self.identity, Batch(messages, number, None, promise_ms))):
             peer.answers[lane] = messages
             return False
@@ -184,9 +184,9 @@ class Post:
 
     def _last_requests(self, peer: Peer) -> Outbox:
         """Take the waiting requests of the control lane. If they fill more than one message, all but the last are sent here."""
-        messages, peer.requests[CONTROL] = peer.requests[CONTROL], []
+        messages, peer.requests[Lane.CONTROL] = peer.requests[Lane.CONTROL], []
         while len(messages) > MESSAGES_MAX:
-            self._send_batch(peer, CONTROL, Batch(messages[:MESSAGES_MAX]))
+            self._send_batch(peer, Lane.CONTROL, Batch(messages[:MESSAGES_MAX]))
             messages = messages[MESSAGES_MAX:]
         return messages
 
@@ -197,14 +197,14 @@ class Post:
         if len(news) > MESSAGES_MAX:
             peer.news = dict(islice(news.items(), MESSAGES_MAX, None))
             news = dict(islice(news.items(), MESSAGES_MAX))
-        self._send_batch(peer, CONTROL, Batch(messages, peer.next_beat(self.clock.now_ms()), list(news.values())))
+        self._send_batch(peer, Lane.CONTROL, Batch(messages, peer.next_beat(self.clock.now_ms()), list(news.values())))
         if log.isEnabledFor(logging.DEBUG):
             log_messages.heartbeat_sent(peer.node)
 
     def _send_data(self, peer: Peer, messages: Outbox, size_bytes: int) -> None:
         """Send appends in messages of limited size; a larger entry is sent alone. Our responses to the peer are sent with the first message."""
-        waiting = peer.answers[DATA]
-        answers, peer.answers[DATA] = (waiting, []) if len(waiting) <= MESSAGES_MAX else (waiting[:MESSAGES_MAX], waiting[MESSAGES_MAX:])
+        waiting = peer.answers[Lane.DATA]
+        answers, peer.answers[Lane.DATA] = (waiting, []) if len(waiting) <= MESSAGES_MAX else (waiting[:MESSAGES_MAX], waiting[MESSAGES_MAX:])
         echo = peer.data_flushed if peer.data_flushed != peer.data_echoed and not self._holding_back else 0
         if size_bytes <= self.max_message_bytes and len(messages) <= MESSAGES_MAX and sum([len(m.entries) for _, m in messages]) <= ENTRIES_MAX:
             self._send_appends(peer, answers, messages, echo)
@@ -224,7 +224,7 @@ class Post:
 
     def _send_appends(self, peer: Peer, answers: Outbox, appends: Outbox, echo: int) -> None:
         number = peer.data_sent + 1
-        if self._send_batch(peer, DATA, Batch(answers + appends if answers else appends, number, None, echo)):
+        if self._send_batch(peer, Lane.DATA, Batch(answers + appends if answers else appends, number, None, echo)):
             peer.data_sent = number
             if peer.fastest_ms > 1:
                 peer.data_sent_ms = self.clock.now_ms()
@@ -232,7 +232,7 @@ class Post:
                 peer.carried = True
                 peer.data_echoed = echo or peer.data_echoed
         else:
-            peer.answers[DATA] = answers + peer.answers[DATA]  # they can still be sent on the peer's session
+            peer.answers[Lane.DATA] = answers + peer.answers[Lane.DATA]  # they can still be sent on the peer's session
 
     def _send_batch(self, peer: Peer, lane: Lane, batch: Batch) -> bool:
         if self.network.send_request(peer.node, lane, encode_batch(self.identity, batch)):

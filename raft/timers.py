@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import heapq
 from enum import IntEnum
+from typing import Final
 
 from wal.entry import META_GROUP, GroupId
 
-TIMERS_PER_TICK = 500
-OUTDATED_TIMERS_PER_TICK = 2000
+TIMERS_PER_TICK: Final = 500
+OUTDATED_TIMERS_PER_TICK: Final = 2000
 
 
 class TimerKind(IntEnum):
@@ -17,7 +18,7 @@ class TimerKind(IntEnum):
     TRANSFER = 2
 
 
-META_TIMERS = len(TimerKind)
+META_TIMERS: Final = len(TimerKind)
 
 Heap = list[tuple[int, int, TimerKind, GroupId]]
 """(deadline in ms, sequence number, kind, group)"""

@@ -9,11 +9,11 @@ job: then `next_background` plans the work again.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from wal.entry import Buffer, Entry, GroupId
 
-READ_ENTRIES_MAX = 5_000
+READ_ENTRIES_MAX: Final = 5_000
 """A read from memory or by offset returns at most this many entries. A limit in bytes alone would allow a million small ones."""
 
 

@@ -15,8 +15,8 @@ from crc32c import crc32c
 GroupId = NewType("GroupId", bytes)
 """20 bytes: the topic's id (16 bytes) and the partition (4 bytes, big endian). Never reused: a topic that is created again has a new id."""
 
-META_TOPIC = "__meta"
-META_TOPIC_ID = bytes(15) + b"\x01"
+META_TOPIC: Final = "__meta"
+META_TOPIC_ID: Final = bytes(15) + b"\x01"
 
 Buffer = bytes | bytearray | memoryview
 
@@ -26,7 +26,7 @@ def group_id(topic_id: bytes, partition: int) -> GroupId:
     return GroupId(topic_id + partition.to_bytes(4, "big"))
 
 
-META_GROUP = group_id(META_TOPIC_ID, 0)
+META_GROUP: Final = group_id(META_TOPIC_ID, 0)
 
 
 class EntryKind(IntEnum):

@@ -5,7 +5,6 @@ Every layer may use them. Knows neither Prometheus nor metric names. One writer 
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -25,7 +24,15 @@ class Histogram:
         self.total = 0.0
 
     def observe(self, value: float) -> None:
-        self.counts[bisect_left(self.bounds, value)] += 1
+        low = 0
+        high = len(self.bounds)
+        while low < high:  # Compiled, this is several times faster than `bisect_left`, which compares objects.
+            middle = (low + high) // 2
+            if self.bounds[middle] < value:
+                low = middle + 1
+            else:
+                high = middle
+        self.counts[low] += 1
         self.total += value
 
     @property

@@ -7,6 +7,7 @@ writer: flushes have one, background jobs another.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from crc32c import crc32c
 
@@ -16,6 +17,11 @@ from wal.entry import Buffer, Entry
 from wal.filesystem import File
 from wal.frame import COPY_FLAG, FRAME_VERSION, HEAD, HEADER_BYTES, TAIL, Control, FrameKind, Item, pack_header
 from wal.settings import BLOCK_BYTES
+
+_ZEROS: Final = memoryview(bytes(BLOCK_BYTES))
+_ENTRY_KIND: Final = int(FrameKind.ENTRY)
+_pack_tail: Final = TAIL.pack
+_pack_head_into: Final = HEAD.pack_into
 
 
 class RegionWriter:
@@ -66,9 +72,6 @@ class RegionWriter:
         """Copy the frames of one group."""
         view = self._view
         capacity = self.capacity
-        pack_tail = TAIL.pack
-        pack_into = HEAD.pack_into
-        entry_kind = int(FrameKind.ENTRY)
         for item in items:
             if type(item) is Entry:
                 entry = item
@@ -80,10 +83,10 @@ class RegionWriter:
                 entry = item.entry  # type: ignore[union-attr]
                 flags = entry.kind | COPY_FLAG
             length = HEADER_BYTES + entry.size
-            tail = pack_tail(
+            tail = _pack_tail(
                 entry.payload_crc,
                 FRAME_VERSION,
-                entry_kind,
+                _ENTRY_KIND,
                 flags,
                 generation,
                 topic_id,
@@ -96,7 +99,7 @@ class RegionWriter:
             used = self._used
             end = used + length
             if end <= capacity:
-                pack_into(view, used, length, crc32c(tail, length), tail)
+                _pack_head_into(view, used, length, crc32c(tail, length), tail)
                 used += HEADER_BYTES
                 for chunk in entry.chunks:
                     stop = used + len(chunk)
@@ -132,7 +135,7 @@ class RegionWriter:
         used = self._used
         rest = -used % BLOCK_BYTES
         if rest:
-            self._view[used : used + rest] = bytes(rest)
+            self._view[used : used + rest] = _ZEROS[:rest]
             self._used = used + rest
 
     def _put_control(self, topic_id: bytes, partition: int, generation: int, item: Control) -> None:

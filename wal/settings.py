@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from chronik._base.errors import check
 
-BLOCK_BYTES = 4096
+BLOCK_BYTES: Final = 4096
 """Unit of alignment on disk: what O_DIRECT needs on every common device."""
 
-IDLE_ENTRIES = 4
+IDLE_ENTRIES: Final = 4
 """Entries that a log has from its creation and its elections. They are not worth a segment file."""
 
-WIDE = 3
+WIDE: Final = 3
 """Journal files are so many times larger while there are entries that fit into no ordinary one (docs/adr/0083)."""
 
-PROFILES = {"low": (500, 5_000_000), "medium": (2_000, 15_000_000), "high": (10_000, 50_000_000), "ultra": (20_000, 100_000_000)}
+PROFILES: Final = {"low": (500, 5_000_000), "medium": (2_000, 15_000_000), "high": (10_000, 50_000_000), "ultra": (20_000, 100_000_000)}
 """Upper limits of one flush (entries, bytes) by the name in CHRONIK_WAL_PROFILE. A flush never waits to reach them."""
 
 

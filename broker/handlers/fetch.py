@@ -13,7 +13,7 @@ Long before that, responses shrink as unread ones pile up (UNSENT_BYTES), so tha
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
@@ -30,35 +30,37 @@ from chronik._kafka.protocol._generated.fetch import FetchableTopicResponse, Fet
 from chronik._kafka.protocol._generated.fetch import FetchRequest as FetchMessage
 from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest, decode_fetch_request, encode_fetch_response
-from chronik._kafka.protocol.produce import PARTITIONS_FREE, LeaderHint
+from chronik._kafka.protocol.produce import PARTITIONS_FREE, LeaderHint, TopicKey
 from chronik._kafka.security.acls import Operation, Resource
 
-SHORT_BYTES = 1024 * 1024
+SHORT_BYTES: Final = 1024 * 1024
 """Size limit of a response while the memory budget is short."""
-UNSENT_BYTES = 64 * 1024 * 1024
+UNSENT_BYTES: Final = 64 * 1024 * 1024
 """Allowance for all responses that are being read from disk or wait for their clients. A new one may take half of what is left."""
-GRANTED_BYTES = 2 * 1024 * 1024
+GRANTED_BYTES: Final = 2 * 1024 * 1024
 """A response may have this size even if nothing is left of UNSENT_BYTES."""
 PARTITIONS_PER_TURN = 200
 """Partitions read in one turn of the event loop, which takes about a millisecond."""
-READING_NS_MAX = 2_000_000
+READING_NS_MAX: Final = 2_000_000
 """The turn also ends after this time. A read among thousands of tiny batches takes a millisecond, even if it returns only one."""
-DISK_READS_MAX = 8
+DISK_READS_MAX: Final = 8
 """Disk reads of a request that run or wait at the same time. All clients share one queue, so nobody may fill it."""
-COPIED_BYTES = 64 * 1024
+COPIED_BYTES: Final = 64 * 1024
 """A result up to this size is copied if it would keep more than this alive. While UNSENT_BYTES is used up, so is any that keeps twice its size."""
-PARTITION_BYTES = 400
+PARTITION_BYTES: Final = 400
 """Memory for each partition of an open request."""
-FEW_PARTITIONS = 40
+FEW_PARTITIONS: Final = 40
 """The state of a request for no more partitions is small, like that of its connection, and is not counted."""
 OPEN_BYTES = 1024 * 1024 * 1024
 """Limit of the state of all other requests. The real one is usually smaller: a part of the memory budget. Those that wait get half."""
-NO_ROOM_MS = 200
+NO_ROOM_MS: Final = 200
 """A request without room for its state gets an empty response after this time."""
 
-_NOT_HERE = ReadResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-_DENIED = ReadResult(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-_MOVED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
+_READ: Final = Operation.READ
+_TOPIC: Final = Resource.TOPIC
+_NOT_HERE: Final = ReadResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+_DENIED: Final = ReadResult(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+_MOVED: Final = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 
 
 class _DeniedPartition:
@@ -244,7 +246,7 @@ class _PendingFetch:
             self._results = [None] * len(partitions)
             self._outstanding = len(partitions) + 1
             self._allowed, self._cut = allowed, False
-            self._budget = min(self.bytes_max, self._allowed, SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
+            self._budget = min(min(self.bytes_max, allowed), SHORT_BYTES if memory.short else (memory.limit_bytes - memory.used_bytes) // 2)
             self._chunks = self._unreserved = self._pinned = 0
             self._min_one = True
             self._interrupted = False
@@ -280,10 +282,16 @@ class _PendingFetch:
         rights = services.authorizer.rights(self._request.connection)
         if rights is None:
             return
-        for place, (asked, _) in enumerate(self._partitions[start : start + PARTITIONS_PER_TURN], start):
+        allowed: TopicKey | None = None  # The partitions of a topic follow each other.
+        for place in range(start, min(start + PARTITIONS_PER_TURN, len(self._partitions))):
+            asked = self._partitions[place][0]
+            if asked.topic == allowed:
+                continue
             name = asked.topic if isinstance(asked.topic, str) else services.topic_name(asked.topic)
-            if name is not None and not rights.may(Operation.READ, Resource.TOPIC, name):
-                services.authorizer.refuse(rights, Operation.READ, Resource.TOPIC, name)
+            if name is None or rights.may(_READ, _TOPIC, name):
+                allowed = asked.topic
+            else:
+                services.authorizer.refuse(rights, _READ, _TOPIC, name)
                 self._partitions[place] = (asked, _DENIED_PARTITION)
 
     def _start_reads(self, start: int, stop: int) -> int:
@@ -291,7 +299,8 @@ class _PendingFetch:
         partitions, isolated = self._partitions, self._isolated
         now_ns = self._request.route.now_ns
         end_ns = now_ns() + READING_NS_MAX
-        for place, (asked, partition) in enumerate(partitions[start:stop] if stop - start < len(partitions) else partitions, start):
+        for place in range(start, stop):
+            asked, partition = partitions[place]
             self._starting = place
             done = partial(self._take, place)
             if partition is None:
@@ -312,7 +321,7 @@ class _PendingFetch:
                 self._reading[place] = expected
                 if len(self._reading) >= DISK_READS_MAX:
                     return place + 1
-            if now_ns() > end_ns:
+            if place + 1 < stop and now_ns() > end_ns:
                 return place + 1
         return stop
 

@@ -41,6 +41,8 @@ TRANSACTIONAL_ID_BYTES_MAX: Final = 1 << 20
 
 _ATTRIBUTES_LOW_BYTE: Final = 22  # position in a record batch, magic 2; the three lowest bits are the compression codec
 _ZSTD: Final = 4
+_WRITE: Final = Operation.WRITE
+_TOPIC: Final = Resource.TOPIC
 _TIMED_OUT: Final = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="The outcome is unknown: the records may still be committed.")
 _NO_PARTITION: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
@@ -148,9 +150,9 @@ class ProduceHandler:
             if not name or not rights.may(Operation.WRITE, Resource.TRANSACTIONAL_ID, name):
                 return self._authorizer.refuse(rights, Operation.WRITE, Resource.TRANSACTIONAL_ID, name)
         topic = key if isinstance(key, str) else self._services.topic_name(key)
-        if topic is None or rights.may(Operation.WRITE, Resource.TOPIC, topic):
+        if topic is None or rights.may(_WRITE, _TOPIC, topic):
             return None
-        return self._authorizer.refuse(rights, Operation.WRITE, Resource.TOPIC, topic)
+        return self._authorizer.refuse(rights, _WRITE, _TOPIC, topic)
 
     def _find(self, key: TopicKey, index: int) -> Partition | None:
         partitions = self._services.broker.partitions

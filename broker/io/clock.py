@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from time import time_ns
+from typing import Final
 
 from wal.system import STEADY_CLOCK, clock_gettime_ns
+
+_CLOCK: Final = STEADY_CLOCK
+_read_clock: Final = clock_gettime_ns
 
 
 class LoopClock:
@@ -18,7 +22,7 @@ class LoopClock:
         self._loop = loop
 
     def now_ms(self) -> int:
-        return clock_gettime_ns(STEADY_CLOCK) // 1_000_000
+        return _read_clock(_CLOCK) // 1_000_000
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
         self._loop.call_later(delay_ms / 1000, callback)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from wal.pauses import THIS_THREAD
 
@@ -49,5 +49,5 @@ class Pauses:
             THIS_THREAD.pause = None
 
 
-PAUSES = Pauses(time.perf_counter, time.sleep)
+PAUSES: Final = Pauses(time.perf_counter, time.sleep)
 """One per process, like the interpreter."""

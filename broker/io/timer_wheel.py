@@ -9,14 +9,15 @@ import heapq
 import logging
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from raft.api import Clock
 
 log = logging.getLogger("chronik_server")
 
-SLEEP_MS_MAX = 5_000
+SLEEP_MS_MAX: Final = 5_000
 """Longest time until a wake-up. There is at most one for each tick, so this limits their number."""
-SPARE_SLOTS = 500
+SPARE_SLOTS: Final = 500
 
 Expiry = Callable[[], None]
 Slot = dict[Expiry, bool]

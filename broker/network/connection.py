@@ -35,7 +35,6 @@ from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
 
-_PRODUCE_PREFIX: Final = b"\x00\x00"
 _REPORT_STEP_BYTES: Final = 16 * 1024
 """The memory budget is updated when the memory that a connection holds has changed by this much."""
 
@@ -307,7 +306,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def received(self, frame: Buffer) -> None:
         """Dispatch a complete frame, or queue it while the connection is blocked."""
-        if frame[:2] == _PRODUCE_PREFIX:
+        if _is_produce(frame):
             self.produces = True
             if self._listener.pressure.paused:
                 self.blocked |= blocked_by.PRESSURE
@@ -461,7 +460,7 @@ class Connection(asyncio.BufferedProtocol):
         if (waiting or self._reader.unsplit_ns) and not self.blocked:
             self._dispatching = True
             while waiting and not self.blocked:
-                if waiting[0][0][:2] != _PRODUCE_PREFIX:
+                if not _is_produce(waiting[0][0]):
                     self._wait_if_full(waiting[0][0])
                 elif self._listener.pressure.paused:
                     self.blocked |= blocked_by.PRESSURE
@@ -595,6 +594,10 @@ class Connection(asyncio.BufferedProtocol):
         elif deadlines.idle_ms(now_ms, bool(self.slots or self.blocked & (blocked_by.QUOTA | blocked_by.TURN))) >= idle_ms >= 0:
             listener.stats.connections_closed_idle += 1
             self.close()
+
+
+def _is_produce(frame: Buffer) -> bool:
+    return not isinstance(frame, bytes)  # see `Receiver.received`
 
 
 def _host_for(peer: str, local: str, via: ListenerConfig) -> str:

@@ -15,7 +15,7 @@ import struct
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from broker.memory import text_bytes, waiting_request_bytes
 from broker.network import blocked_by
@@ -31,13 +31,13 @@ from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
 
-PRODUCE_NS_FREE = 500_000
+PRODUCE_NS_FREE: Final = 500_000
 """Produce requests that take less end no turn of the event loop: what arrives together is replicated together."""
-BUSY_NS = 10_000_000
+BUSY_NS: Final = 10_000_000
 """Requests that block the event loop for longer are recorded, so that the watchdog can name them."""
-ABANDONED_BYTES_MAX = 8 * 1024 * 1024
+ABANDONED_BYTES_MAX: Final = 8 * 1024 * 1024
 """Memory of tasks whose clients have disconnected. No connection counts it, and they may wait for minutes."""
-TASK_BYTES = 8 * 1024
+TASK_BYTES: Final = 8 * 1024
 
 
 class Dispatcher:

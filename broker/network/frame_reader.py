@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 import time
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from broker.memory import MemoryBudget
@@ -17,7 +18,8 @@ from broker.network.limits import OTHER_FRAME_BYTES_MAX, describe_bad_size
 from broker.network.partial_frame import PartialFrame
 from wal.entry import Buffer
 
-_SIZE: Final = struct.Struct(">i")
+_unpack_size: Final[Callable[[memoryview, int], tuple[int]]] = struct.Struct(">i").unpack_from
+_unpack_key: Final[Callable[[memoryview, int], tuple[int]]] = struct.Struct(">h").unpack_from
 _SMALLEST_FRAME: Final = 4  # of a login after SaslHandshake 0; a request has at least 8 bytes, which the dispatcher checks
 
 
@@ -27,7 +29,9 @@ class Receiver(Protocol):
     blocked: int
     frame_limit_bytes: int
 
-    def received(self, frame: Buffer) -> None: ...
+    def received(self, frame: Buffer) -> None:
+        """`frame` is `bytes`, unless it is a Produce request."""
+
     def grow_frame(self, frame: PartialFrame) -> None: ...
     def refuse(self, reason: str) -> None: ...
 
@@ -58,9 +62,8 @@ class FrameReader:
             view = memoryview(self.head + bytes(view[:nbytes]))
             end = len(view)
             self.head = b""
-        unpack_size = _SIZE.unpack_from
         while end - position >= 4:
-            (length,) = unpack_size(view, position)
+            (length,) = _unpack_size(view, position)
             if not _SMALLEST_FRAME <= length <= receiver.frame_limit_bytes:
                 receiver.refuse(describe_bad_size(bytes(view[position : min(end, position + 8)]), length, receiver.frame_limit_bytes))
                 return
@@ -77,7 +80,9 @@ class FrameReader:
                 self._deadlines.partial_since_ms = -1
                 return
             # Produce keeps the buffer and writes into it. For all others `bytes` are faster to decode.
-            receiver.received(memoryview(bytearray(view[start:stop])) if view[start] | view[start + 1] == 0 else bytes(view[start:stop]))
+            (key,) = _unpack_key(view, start)
+            whole = view[start:stop]
+            receiver.received(whole.tobytes() if key else memoryview(bytearray(whole)))
             blocked = receiver.blocked
             if blocked & blocked_by.CLOSING:
                 return
@@ -85,7 +90,7 @@ class FrameReader:
             if blocked & blocked_by.TURN and position < end:
                 self.unsplit_ns = time.perf_counter_ns()  # hundreds of connections may have hundreds of small requests each
                 break
-        self.head = bytes(view[position:end])
+        self.head = bytes(view[position:end]) if position < end else b""
         self._deadlines.partial_since_ms = -1
 
     def fill(self, frame: PartialFrame, nbytes: int, receiver: Receiver) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
-OTHER_FRAME_BYTES_MAX = 8 * 1024 * 1024
+OTHER_FRAME_BYTES_MAX: Final = 8 * 1024 * 1024
 """Size limit of requests other than Produce. A larger one is refused before it is received."""
-SMALL_RESPONSE_BYTES = 64 * 1024
+SMALL_RESPONSE_BYTES: Final = 64 * 1024
 """Responses up to this size are sent even if the memory budget is used up."""
 
 

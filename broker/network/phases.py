@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from broker.network.request import Request
 from broker.network.stats import LATENCY_BUCKETS
@@ -17,14 +17,14 @@ from raft.api import Disk
 from wal.api import Flush, Job, ReadJob
 from wal.metrics import Histogram
 
-PHASES = {"Produce": ("queue", "decode", "append", "fsync", "replicate", "respond"), "Fetch": ("queue", "decode", "wait", "read", "respond")}
-SAMPLE_EVERY = 101
+PHASES: Final = {"Produce": ("queue", "decode", "append", "fsync", "replicate", "respond"), "Fetch": ("queue", "decode", "wait", "read", "respond")}
+SAMPLE_EVERY: Final = 101
 """A sample takes 10 µs, so this adds 0.1 µs to a request. A prime: clients that take turns are all sampled."""
-QUIET_NS = 10_000_000
+QUIET_NS: Final = 10_000_000
 """After a pause of this length between two samples, the next request is sampled, too. So a quiet node samples all."""
-BOUNDS_US = tuple((1 << exponent) - 1 for exponent in range(LATENCY_BUCKETS - 1))
+BOUNDS_US: Final = tuple((1 << exponent) - 1 for exponent in range(LATENCY_BUCKETS - 1))
 """Those of the latency of whole requests, so that the two can be compared."""
-OPEN_MAX = 64
+OPEN_MAX: Final = 64
 """Samples that wait for a flush. Older ones are forgotten: their clients have disconnected."""
 
 Ended = Callable[["Sample"], None]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from broker.metrics import Family
 from chronik._kafka.security.quotas import ALL_QUOTAS
 from wal.troubles import Troubles
 
-LATENCY_BUCKETS = 28
+LATENCY_BUCKETS: Final = 28
 
 
 class ApiStats:

@@ -14,23 +14,23 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-TURN_NS = 1_000_000
-TURN_SHARE_NS = 500_000
+TURN_NS: Final = 1_000_000
+TURN_SHARE_NS: Final = 500_000
 """Time that requests of one connection may take before others go first."""
-AROUND_NS = 20_000
+AROUND_NS: Final = 20_000
 """Time to receive a request and to send its response. For a cheap one, this is more than the time in its handler."""
-WINDOW_NS = 2 * TURN_NS
-CREDIT_NS = 10_000_000
-NEW_NS = 2_000_000
+WINDOW_NS: Final = 2 * TURN_NS
+CREDIT_NS: Final = 10_000_000
+NEW_NS: Final = 2_000_000
 """A new connection begins above the level. Otherwise clients could open one for each expensive request."""
-REST_MS_MAX = 50
-GIVE_WAY_FACTOR = 5
-OVERTAKING_NS = 500_000_000
+REST_MS_MAX: Final = 50
+GIVE_WAY_FACTOR: Final = 5
+OVERTAKING_NS: Final = 500_000_000
 """A waiting connection lets the others in the queue use about this much time first, however much it has used. One of its requests may have met a
 garbage collection."""
-_NEVER_NS = 2**61
+_NEVER_NS: Final = 2**61
 
 
 class CpuMeter:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum, auto
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -38,9 +38,9 @@ class AppendResult(msgspec.Struct, frozen=True):
     problems: Sequence[RecordProblem] = ()
 
 
-CHUNKS_MAX = READ_ENTRIES_MAX
+CHUNKS_MAX: Final = READ_ENTRIES_MAX
 """A read, and a whole Fetch response, ends after about this many buffers. Each takes microseconds to send and 200 bytes, however small it is."""
-SLOW = ErrorCode.REQUEST_TIMED_OUT
+SLOW: Final = ErrorCode.REQUEST_TIMED_OUT
 """The error of a read whose records are still on their way from the bucket. The result has its offsets. Clients get no error, but no records."""
 
 

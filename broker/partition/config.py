@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final
 
 from broker.settings import TOPIC_SETTINGS, in_unit_of_topics
 from broker.settings.definition import SettingValue, parse
@@ -12,13 +13,13 @@ from broker.settings.schemas import SchemaRules, schema_rules
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.records.compression import CODEC_NAMES
 
-MAX_ENTRY_BYTES = 64 * 1024 * 1024
+MAX_ENTRY_BYTES: Final = 64 * 1024 * 1024
 """Limit of one Raft entry, and so of one produce request's records for a partition."""
-ANY_RECORD_BYTES = 2_147_483_639
+ANY_RECORD_BYTES: Final = 2_147_483_639
 
-_INT_MAX = (1 << 31) - 1
-_LONG_MAX = (1 << 63) - 1
-_WEEK_MS = 604_800_000
+_INT_MAX: Final = (1 << 31) - 1
+_LONG_MAX: Final = (1 << 63) - 1
+_WEEK_MS: Final = 604_800_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,9 +35,10 @@ def advance(entry: ProducerEntry | None, epoch: int, batch: AppendedBatch, trans
     Batches without a sequence, written by coordinators, are never retried by a client and are not remembered.
     """
     batches = entry.batches if entry is not None and entry.epoch == epoch else ()
-    if batch.base_sequence >= 0:
-        batches = (*batches[1 - REMEMBERED_BATCHES :], batch)
-    timestamp = -1 if batch.base_sequence >= 0 else batch.timestamp
+    has_sequence = batch.base_sequence >= 0
+    if has_sequence:
+        batches = batches[1 - REMEMBERED_BATCHES :] + (batch,)  # noqa: RUF005 - compiled code would build a list for an asterisk
+    timestamp = -1 if has_sequence else batch.timestamp
     if entry is None:
         return ProducerEntry(epoch, batches, batch.last_offset, batch.base_offset if transactional else -1, -1, timestamp)
     first_offset = batch.base_offset if transactional and entry.first_offset < 0 else entry.first_offset

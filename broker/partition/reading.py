@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import itemgetter
+from typing import Final
 
 from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
 from broker.partition.appending import Appender
@@ -24,8 +25,9 @@ from chronik._kafka.records.batch import HEADER_BYTES, WALK_BYTES, walk_header
 from chronik._kafka.records.builder import gap_batch
 from wal.entry import RANGE, Buffer, Entry, EntryKind, GroupId
 
-_CURSORS = 64
-EMPTY_READS_MAX = 16
+_NO_ERROR: Final = ErrorCode.NONE
+_CURSORS: Final = 64
+EMPTY_READS_MAX: Final = 16
 """Reads of one fetch that may find nothing, so that its response is not late."""
 
 Wanted = tuple[int, int, bool, bool, int, bool]
@@ -86,7 +88,7 @@ class Reader:
         if current_leader_epoch >= 0 and current_leader_epoch != group.term:
             return ErrorCode.FENCED_LEADER_EPOCH if current_leader_epoch < group.term else ErrorCode.UNKNOWN_LEADER_EPOCH
         serves = group.serving and group.lease_valid() and not self._appender.config.restoring
-        return ErrorCode.NONE if serves else ErrorCode.NOT_LEADER_OR_FOLLOWER
+        return _NO_ERROR if serves else ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     def _follower_error(self, offset: int, current_leader_epoch: int) -> ErrorCode:
         """Only errors that send clients back to the leader. After OFFSET_OUT_OF_RANGE some would reset their position; after UNKNOWN_LEADER_EPOCH
@@ -97,17 +99,17 @@ class Reader:
         if self._appender.config.restoring:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
         if current_leader_epoch <= group.term and group.follows_leader() and self._marks.local_start_offset <= offset <= group.log.next_offset:
-            return ErrorCode.NONE
+            return _NO_ERROR
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     def redirect(self, offset: int, current_leader_epoch: int, brokers: Collection[int]) -> ReadResult | None:
         """See `broker.partition.api.Partition.redirect`."""
         group, marks = self._appender.group, self._marks
-        if self.fenced(current_leader_epoch) is ErrorCode.NONE and marks.local_start_offset <= offset <= marks.high_watermark:
+        if self.fenced(current_leader_epoch) is _NO_ERROR and marks.local_start_offset <= offset <= marks.high_watermark:
             for broker in group.current_followers():
                 if broker in brokers:
                     group.hasten_commits(True)
-                    return self._result(ErrorCode.NONE)._replace(preferred_replica=broker)
+                    return self._result(_NO_ERROR)._replace(preferred_replica=broker)
         return None
 
     def forget(self) -> None:
@@ -128,17 +130,17 @@ class Reader:
         as_follower: bool = False,
     ) -> None:
         error = self._follower_error(offset, current_leader_epoch) if as_follower else self.fenced(current_leader_epoch)
-        if error is ErrorCode.NONE and not as_follower:
+        if error is _NO_ERROR and not as_follower:
             marks = self._marks
             # Below the log end, an offset is valid: a new leader may learn the high watermark later than the clients of its predecessor.
             if offset < marks.log_start_offset or (offset > marks.high_watermark and offset > self._appender.end_offset):
                 error = ErrorCode.OFFSET_OUT_OF_RANGE
-        if error is not ErrorCode.NONE:
+        if error is not _NO_ERROR:
             done(self._result(error))
             return
         visible = self.last_stable_offset if read_committed else self._marks.high_watermark
         if offset >= visible or (max_bytes <= 0 and not min_one):
-            done(self._result(ErrorCode.NONE))
+            done(self._result(_NO_ERROR))
             return
         log = self._appender.group.log
         wanted = offset, max_bytes, read_committed, min_one, empty_reads, as_follower
@@ -155,7 +157,7 @@ class Reader:
                 self._found_nothing(result, reached, wanted, done)
             return
         if not min_one and offset in self._too_small and max_bytes <= self._too_small[offset]:
-            done(self._result(ErrorCode.NONE))
+            done(self._result(_NO_ERROR))
             return
         cached = self._disk.cached(offset, max_bytes)
         if not cached:
@@ -178,7 +180,7 @@ class Reader:
         def finish(entries: Sequence[Entry] | None) -> None:
             # Meanwhile leadership may be lost or the records deleted.
             fenced = self._follower_error(offset, term) if as_follower else self.fenced(term)
-            if fenced is not ErrorCode.NONE:
+            if fenced is not _NO_ERROR:
                 done(self._result(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             elif offset < self._marks.log_start_offset:
                 done(self._result(ErrorCode.OFFSET_OUT_OF_RANGE))
@@ -206,12 +208,12 @@ class Reader:
         offset, term = wanted[0], self._appender.group.term
 
         def finish(blocks: Sequence[Block] | ErrorCode) -> None:
-            if self.fenced(term) is not ErrorCode.NONE:
+            if self.fenced(term) is not _NO_ERROR:
                 done(self._result(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             elif offset < self._marks.log_start_offset:
                 done(self._result(ErrorCode.OFFSET_OUT_OF_RANGE))
             elif isinstance(blocks, ErrorCode):
-                done(self._result(ErrorCode.NONE)._replace(error=SLOW) if blocks is SLOW else self._result(blocks))
+                done(self._result(_NO_ERROR)._replace(error=SLOW) if blocks is SLOW else self._result(blocks))
             else:
                 result, reached = self._gather([block.entry for block in blocks], wanted)
                 if not result.size:
@@ -246,11 +248,11 @@ class Reader:
         end = stable if read_committed else marks.high_watermark
         chunks, size, reached = gather(entries, offset, end, max_bytes, min_one, self.cursors)
         aborted = self._producers.transactions.aborted.overlapping(offset, reached) if read_committed and size else ()
-        return ReadResult(ErrorCode.NONE, chunks, size, marks.high_watermark, stable, marks.log_start_offset, aborted), reached
+        return ReadResult(_NO_ERROR, chunks, size, marks.high_watermark, stable, marks.log_start_offset, aborted), reached
 
     def _result(self, error: ErrorCode) -> ReadResult:
         """Return a result without records. As in Kafka, an error has no offsets: those of a replica that does not lead may be outdated."""
-        if error is not ErrorCode.NONE:
+        if error is not _NO_ERROR:
             return ReadResult(error)
         marks = self._marks
         return ReadResult(error, (), 0, marks.high_watermark, self.last_stable_offset, marks.log_start_offset)

@@ -10,13 +10,14 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from sys import byteorder
+from typing import Final
 
 from chronik._base.errors import DamageError
 
-_FIELDS = 4
-_LAST_OFFSET = 2
-ENTRY_BYTES = 8 * _FIELDS
-_NO_LIMIT = 1 << 62
+_FIELDS: Final = 4
+_LAST_OFFSET: Final = 2
+ENTRY_BYTES: Final = 8 * _FIELDS
+_NO_LIMIT: Final = 1 << 62
 
 
 class AbortedIndex:

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
 from chronik._kafka.protocol.produce import TopicKey
 
-FINAL_EPOCH = -1
-INITIAL_EPOCH = 0
-EPOCH_MAX = 2**31 - 1
-NAME_BYTES_MAX = 249
+FINAL_EPOCH: Final = -1
+INITIAL_EPOCH: Final = 0
+EPOCH_MAX: Final = 2**31 - 1
+NAME_BYTES_MAX: Final = 249
 """Longest topic name. A request with a longer one gets no session, which would store up to 32 KB per name."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
@@ -28,9 +29,9 @@ from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint, TopicKey
 from wal.entry import META_TOPIC, GroupId
 
-ZERO_ID = bytes(16)
-BYTES_FREE = 64 * 1024
-PARTITION_BYTES_MAX = 300
+ZERO_ID: Final = bytes(16)
+BYTES_FREE: Final = 64 * 1024
+PARTITION_BYTES_MAX: Final = 300
 """Largest size of one partition in a Fetch request, with the name of its topic."""
 
 

@@ -11,6 +11,7 @@ The driver owns time: it calls `campaign`, `quorum_lost`, `retry` and `broadcast
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from typing import Final
 
 from raft.core import election, follower, leader
 from raft.core.log_view import LogView as LogView
@@ -25,9 +26,7 @@ from raft.core.state import Role as Role
 from raft.core.state import SnapshotRequest as SnapshotRequest
 from wal.entry import Entry
 
-_HANDLERS: dict[MessageType, Callable[[CoreState, Message], None]] = {
-    MessageType.APPEND: follower.on_append,
-    MessageType.APPEND_RESPONSE: leader.on_append_response,
+_HANDLERS: Final[dict[MessageType, Callable[[CoreState, Message], None]]] = {
     MessageType.PRE_VOTE_RESPONSE: election.on_pre_vote_response,
     MessageType.VOTE: election.on_vote,
     MessageType.VOTE_RESPONSE: election.on_vote_response,
@@ -56,7 +55,11 @@ class RaftCore(CoreState):
             return
         if message.term != self.term and not election.admit(self, message, leader_alive):
             return
-        if message.type == MessageType.PRE_VOTE:
+        if message.type == MessageType.APPEND:
+            follower.on_append(self, message)
+        elif message.type == MessageType.APPEND_RESPONSE:
+            leader.on_append_response(self, message)
+        elif message.type == MessageType.PRE_VOTE:
             election.on_pre_vote(self, message, leader_alive)
         else:
             _HANDLERS[message.type](self, message)

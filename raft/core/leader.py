@@ -24,8 +24,8 @@ from raft.core.replica_id import node_of
 from raft.core.state import LEADER, CoreState, ReadRequest, SnapshotRequest
 from wal.entry import Entry, EntryKind
 
-APPEND = MessageType.APPEND
-NO_ENTRIES: tuple[Entry, ...] = ()
+APPEND: Final = MessageType.APPEND
+NO_ENTRIES: Final[tuple[Entry, ...]] = ()
 NO_LIMIT: Final = 1 << 62
 """An index above all others. An empty set of voters limits nothing."""
 

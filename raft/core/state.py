@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from chronik._base.errors import InvariantError, check
 from raft.core.log_view import LogView
@@ -26,10 +26,10 @@ class Role(IntEnum):
     LEADER = 3
 
 
-FOLLOWER = Role.FOLLOWER
-PRE_CANDIDATE = Role.PRE_CANDIDATE
-CANDIDATE = Role.CANDIDATE
-LEADER = Role.LEADER
+FOLLOWER: Final = Role.FOLLOWER
+PRE_CANDIDATE: Final = Role.PRE_CANDIDATE
+CANDIDATE: Final = Role.CANDIDATE
+LEADER: Final = Role.LEADER
 
 
 class CoreLimits(NamedTuple):

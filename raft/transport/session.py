@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import grpc
 
@@ -21,7 +21,7 @@ from wal.entry import Buffer
 
 logger = logging.getLogger("chronik_raft")
 
-_MESSAGE_OVERHEAD_BYTES = 256  # memory of a queued message besides its parts, so that small messages are limited, too
+_MESSAGE_OVERHEAD_BYTES: Final = 256  # memory of a queued message besides its parts, so that small messages are limited, too
 
 
 Receive = Callable[[int, Lane, memoryview], None]
@@ -59,7 +59,9 @@ class Session:
 
     def offer(self, parts: Sequence[Buffer]) -> bool:
         """Queue one message. Returns False if the queue is full or the session has ended. The parts must not change until they are sent."""
-        size = sum(map(len, parts))
+        size = 0
+        for part in parts:
+            size += len(part)
         check(size <= MESSAGE_SIZE_MAX_BYTES, "a message exceeds the size limit of the transport")
         size += _MESSAGE_OVERHEAD_BYTES
         if (self.queued_bytes and self.queued_bytes + size > self._limit_bytes) or self._ended.done():
@@ -101,11 +103,11 @@ class Session:
                 data = await read()
             except WireError as error:
                 return self._malformed(error)
-            except grpc.aio.AioRpcError as error:
-                return f"{error.code().name}: {error.details()}"
-            except (grpc.aio.BaseError, asyncio.InvalidStateError) as error:
-                return str(error)
-            if data is grpc.aio.EOF:  # type: ignore[attr-defined]
+            except grpc.aio.AioRpcError as failure:
+                return f"{failure.code().name}: {failure.details()}"
+            except (grpc.aio.BaseError, asyncio.InvalidStateError) as misuse:
+                return str(misuse)
+            if not isinstance(data, bytes):  # gRPC's EOF
                 return "closed by the peer"
             if self._ended.done():
                 return "closed"  # ignore messages of an ended session: a new one may have replaced it
@@ -131,10 +133,10 @@ class Session:
                         self.on_ready()
                 try:
                     await write(parts[0] if len(parts) == 1 and type(parts[0]) is bytes else b"".join(parts))  # the only copy when sending
-                except grpc.aio.AioRpcError as error:
-                    return f"{error.code().name}: {error.details()}"
-                except (grpc.aio.BaseError, asyncio.InvalidStateError) as error:
-                    return str(error)
+                except grpc.aio.AioRpcError as failure:
+                    return f"{failure.code().name}: {failure.details()}"
+                except (grpc.aio.BaseError, asyncio.InvalidStateError) as misuse:
+                    return str(misuse)
                 self.queued_bytes -= size
                 del parts
             self._waiting = loop.create_future()

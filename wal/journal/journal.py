@@ -37,25 +37,29 @@ class BlockKind(IntEnum):
     SEAL = 2
 
 
-@dataclass(slots=True)
 class BlockHeader:
     """Header of one flush. `length` includes the header and the frames, not the padding. `salt` is the directory's random number, so that no client
     can forge a block. `file_blocks` is the size of the journal file, 0 in format version 1."""
 
-    kind: int
-    generation: int
-    number: int
-    salt: int
-    length: int
-    frame_count: int
-    file_blocks: int
+    __slots__ = ("file_blocks", "frame_count", "generation", "kind", "length", "number", "salt")
+
+    def __init__(self, kind: int, generation: int, number: int, salt: int, length: int, frame_count: int, file_blocks: int) -> None:
+        self.kind = kind
+        self.generation = generation
+        self.number = number
+        self.salt = salt
+        self.length = length
+        self.frame_count = frame_count
+        self.file_blocks = file_blocks
 
 
 def pack_block(header: BlockHeader) -> bytes:
     """Encode a block header: 64 bytes."""
-    numbers = (header.generation, header.number, header.salt, header.length, header.frame_count, header.file_blocks)
-    data = _BLOCK.pack(JOURNAL_MAGIC, JOURNAL_VERSION, header.kind, *numbers)
-    return data + _CRC.pack(crc32c(data))
+    size = header.length
+    data = _BLOCK.pack(
+        JOURNAL_MAGIC, JOURNAL_VERSION, header.kind, header.generation, header.number, header.salt, size, header.frame_count, header.file_blocks
+    )
+    return data + crc32c(data).to_bytes(4, "little")
 
 
 def unpack_block(data: Buffer, position: int, salt: int) -> BlockHeader | None:

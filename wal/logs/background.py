@@ -28,10 +28,8 @@ class Store(Protocol):
     disks: Disks
     disk_full: bool
     space_needed_bytes: int
-    memory_entries: int
 
-    def memory_is_short(self) -> bool: ...
-    def overhead_bytes(self) -> int: ...
+    def holds_too_much(self) -> bool: ...
     def still_lost(self) -> str: ...
     def note_space(self, free_bytes: int) -> None: ...
     def note_no_space(self, size_bytes: int) -> None: ...
@@ -84,37 +82,36 @@ class Background:
         return job
 
     def _plan_work(self, busy: bool) -> BackgroundJob | None:
+        disk_full = self._store.disk_full
         if self._checkpoints.deleted:
             self._checkpoints.want_for_deleted(self._removals.now_ms())
-        if self._flushes.large_file_bytes and not self._store.disk_full:
+        if self._flushes.large_file_bytes and not disk_full:
             size_bytes = self._flushes.take_file_order()
             if not self._journal.prefer(size_bytes):
                 return self._plan_file(size_bytes)
-        if self._flushes.wide_wanted and not self._store.disk_full:
+        if self._flushes.wide_wanted and not disk_full:
             return self._plan_widening()
-        if self._store.disk_full and not self._flushes.large_waits and self._store.space_needed_bytes == self._settings.widening_bytes:
+        if disk_full and not self._flushes.large_waits and self._store.space_needed_bytes == self._settings.widening_bytes:
             self._flushes.wide_wanted = False  # The large entry was deleted or replaced, so its space is no longer needed.
             self._store.space_needed_bytes = self._journal.reserve_bytes
-        urgent = self._reclaim.target or self._checkpoints.due or self._store.disk_full or not self._journal.free
-        if urgent and (job := self._plan_journal(busy)) is not None:
+        urgent = self._reclaim.target > 0 or self._checkpoints.due or disk_full or not self._journal.free
+        if urgent and (job := self._plan_journal(busy, disk_full)) is not None:
             return job
-        if self._store.disk_full:
+        if disk_full:
             return self._plan_write_behind(self._write_behind.releasing()) or self._plan_space()
         if self._write_behind.queued:
             return self._plan_write_behind(list(self._write_behind.queued))
-        many = self._store.memory_entries * self._settings.entry_overhead_bytes > self._settings.overhead_bytes_max  # saves a call in each turn
-        short = self._store.memory_is_short() or (many and self._store.overhead_bytes() > self._settings.overhead_bytes_max)
-        return self._plan_write_behind(self._write_behind.largest()) if short else None
+        return self._plan_write_behind(self._write_behind.largest()) if self._store.holds_too_much() else None
 
-    def _plan_journal(self, busy: bool) -> BackgroundJob | None:
+    def _plan_journal(self, busy: bool, disk_full: bool) -> BackgroundJob | None:
         """Create a journal file, empty old ones, or make a checkpoint."""
         journal = self._journal
-        spare = 1 if self._store.disk_full else 0  # on a full disk, copies may need more room than the current file has
+        spare = 1 if disk_full else 0  # on a full disk, copies may need more room than the current file has
         if len(journal.free) <= spare and (self._flushes.starved or self._flushes.large_waits or journal.position > journal.file_bytes // 4):
             if len(journal.files) >= self._settings.journal_files:
-                self._reclaim.choose(self._store.disk_full)
+                self._reclaim.choose(disk_full)
             if not self._reclaim.target:  # on a full disk a checkpoint may fit, although a journal file does not
-                return self._checkpoint_step() if self._store.disk_full and self._checkpoints.due and not self._flushes.starved else self._plan_file()
+                return self._checkpoint_step() if disk_full and self._checkpoints.due and not self._flushes.starved else self._plan_file()
         if self._reclaim.target:
             if busy and self._may_postpone_emptying():
                 return None

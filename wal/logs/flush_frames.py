@@ -73,7 +73,7 @@ def take_frames(dirty: list[GroupLog], settings: WalSettings, room: int, entry_r
             taken += 1
         count += taken
         if items:
-            groups.append(GroupFrames(log, log.incarnation, items, slow, length - before, items))
+            groups.append(GroupFrames(log, items, slow, length - before))
             if last is not None:
                 log.flight_index = last.index
     return groups, length, count, rest + served

@@ -7,7 +7,6 @@ buffer.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
-from dataclasses import dataclass
 from typing import Final
 
 from chronik._base.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
@@ -30,17 +29,19 @@ from wal.system import folder_name
 ACCEPT_AGAIN: Final = "before records are accepted again"
 
 
-@dataclass(slots=True)
 class GroupFrames:
     """Frames of one group in one flush. `slow`: `items` contains other frames than plain entries, so each must be applied by itself.
     `journal_items`: the same, but with references for entries that are written once."""
 
-    log: GroupLog
-    incarnation: int
-    items: Sequence[Item]
-    slow: bool
-    size_bytes: int
-    journal_items: Sequence[Item]
+    __slots__ = ("incarnation", "items", "journal_items", "log", "size_bytes", "slow")
+
+    def __init__(self, log: GroupLog, items: list[Item], slow: bool, size_bytes: int) -> None:
+        self.log = log
+        self.incarnation = log.incarnation
+        self.items = items
+        self.slow = slow
+        self.size_bytes = size_bytes
+        self.journal_items = items
 
 
 class FlushJob:

@@ -263,6 +263,10 @@ class WalStore:
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4
 
+    def holds_too_much(self) -> bool:
+        """Whether entries should be written behind before they fill a piece."""
+        return self.memory_is_short() or self.overhead_bytes() > self.settings.overhead_bytes_max
+
     # Flushes and background work
 
     def has_staged(self) -> bool:

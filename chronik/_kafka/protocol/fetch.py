@@ -9,26 +9,26 @@ moves to a tag · v16 endpoints (KIP-951) · v17, v18 tags that only followers u
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from chronik._kafka.protocol.errors import DECODE_FAULTS, ProtocolError, bad_length, malformed, too_many, truncated
 from chronik._kafka.protocol.primitives import Buffer, read_numbers, read_string_length, read_uvarint, skip_tagged_fields, write_uvarint
 from chronik._kafka.protocol.produce import Endpoint, LeaderHint, TopicKey, compact_key, endpoints_tag, leader_tag, legacy_string, topic_name
 
-TOPICS_MAX = 16_384
+TOPICS_MAX: Final = 16_384
 """Topics in a request. As many with one partition each would exceed the size limit of a request."""
 
-_I16 = Struct(">h")
-_I32 = Struct(">i")
-_HEAD_V4 = Struct(">iiiib")
-_HEAD_V7 = Struct(">iiiibii")
-_HEAD_V15 = Struct(">iiibii")
-_PARTITION_V4 = Struct(">iqi")
-_PARTITION_V5 = Struct(">iqqi")
-_PARTITION_V9 = Struct(">iiqqi")
-_PARTITION_V12 = Struct(">iiqiqi")
+_I16: Final = Struct(">h")
+_I32: Final = Struct(">i")
+_HEAD_V4: Final = Struct(">iiiib")
+_PARTITION_V4: Final = Struct(">iqi")
+_PARTITION_V5: Final = Struct(">iqqi")
+_PARTITION_V9: Final = Struct(">iiqqi")
+_unpack_head_v7: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int, int]]] = Struct(">iiiibii").unpack_from
+_unpack_head_v15: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int]]] = Struct(">iiibii").unpack_from
+_unpack_partition_v12: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int]]] = Struct(">iiqiqi").unpack_from
 
 
 class FetchPartition(NamedTuple):
@@ -83,7 +83,7 @@ def decode_fetch_request(buffer: Buffer, position: int, version: int) -> tuple[F
 def _decode_legacy(buffer: bytes, position: int, size: int, version: int) -> tuple[FetchRequest, int]:
     session_id, session_epoch = 0, -1
     if version >= 7:
-        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _HEAD_V7.unpack_from(buffer, position)
+        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
         position += 25
     else:
         _, max_wait_ms, min_bytes, max_bytes, isolation_level = _HEAD_V4.unpack_from(buffer, position)
@@ -137,10 +137,10 @@ def _decode_legacy(buffer: bytes, position: int, size: int, version: int) -> tup
 
 def _decode_flexible(buffer: bytes, position: int, size: int, version: int) -> tuple[FetchRequest, int]:
     if version >= 15:
-        max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _HEAD_V15.unpack_from(buffer, position)
+        max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v15(buffer, position)
         position += 21
     else:
-        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _HEAD_V7.unpack_from(buffer, position)
+        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
         position += 25
     topic_count, position = read_uvarint(buffer, position)
     _check_topics("topics", position, topic_count - 1, 3, size)
@@ -150,7 +150,7 @@ def _decode_flexible(buffer: bytes, position: int, size: int, version: int) -> t
         count, position = read_uvarint(buffer, position)
         _check_count("partitions", position, count - 1, 33, size)
         for _ in range(count - 1):
-            index, epoch, offset, _, _, limit = _PARTITION_V12.unpack_from(buffer, position)
+            index, epoch, offset, _, _, limit = _unpack_partition_v12(buffer, position)
             position += 32
             partitions.append(FetchPartition(key, index, epoch, offset, limit))
             position = position + 1 if buffer[position] == 0 else skip_tagged_fields(buffer, position, size)
@@ -214,13 +214,13 @@ def _compact_key(buffer: bytes, position: int, size: int, version: int) -> tuple
     return topic_name(buffer[position : position + length - 1]), position + length - 1
 
 
-_TOP_V4 = Struct(">i")
-_TOP_V7 = Struct(">ihi")
-_RESULT_V4 = Struct(">ihqq")
-_RESULT_V5 = Struct(">ihqqq")
-_ABORTED = Struct(">qq")
-_ABORTED_FLEXIBLE = Struct(">qqb")
-_MINUS_ONE = b"\xff\xff\xff\xff"
+_TOP_V4: Final = Struct(">i")
+_TOP_V7: Final = Struct(">ihi")
+_RESULT_V4: Final = Struct(">ihqq")
+_RESULT_V5: Final = Struct(">ihqqq")
+_ABORTED: Final = Struct(">qq")
+_ABORTED_FLEXIBLE: Final = Struct(">qqb")
+_MINUS_ONE: Final = b"\xff\xff\xff\xff"
 
 
 def encode_fetch_response(

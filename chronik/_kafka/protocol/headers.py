@@ -8,6 +8,7 @@ bytes. The response to ApiVersions always has header v0 (no tagged fields), so t
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
@@ -23,11 +24,11 @@ _LAST_VERSION: Final = tuple(APIS[key].last_version if key in APIS else -1 for k
 
 
 # Key, version, correlation id, length of the client id.
-_fixed_part = Struct(">hhih").unpack_from
+_fixed_part: Final[Callable[[Buffer], tuple[int, int, int, int]]] = Struct(">hhih").unpack_from
 _FIXED_SIZE: Final = 10
 _without_client_id = Struct(">hhi").unpack_from
 # One Struct per usual length of a client id. It reads the bytes in one call and raises struct.error if some are missing.
-_client_ids = tuple(Struct(f"{length}s").unpack_from for length in range(65))
+_client_ids: Final[tuple[Callable[[Buffer, int], tuple[bytes]], ...]] = tuple(Struct(f"{length}s").unpack_from for length in range(65))
 
 
 def decode_request_header(view: Buffer) -> RequestHeader:

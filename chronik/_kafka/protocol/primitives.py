@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import Any
+from typing import Any, Final
 
 from chronik._kafka.protocol.errors import ProtocolError, bad_length, too_many, truncated
 
 Buffer = bytes | bytearray | memoryview
 
-STRING_BYTES_MAX = 32_767
-_CACHED_COUNT_MAX = 64
+STRING_BYTES_MAX: Final = 32_767
+_CACHED_COUNT_MAX: Final = 64
 _NUMBERS: dict[str, tuple[Struct, ...]] = {code: tuple(Struct(f">{count}{code}") for count in range(_CACHED_COUNT_MAX)) for code in "bhHiIqd?"}
-_INT32S_FROM = tuple(layout.unpack_from for layout in _NUMBERS["i"])
-_PACK_INT32S = tuple(layout.pack for layout in _NUMBERS["i"])
+_INT32S_FROM: Final = tuple(layout.unpack_from for layout in _NUMBERS["i"])
+_PACK_INT32S: Final = tuple(layout.pack for layout in _NUMBERS["i"])
 
 
 def read_uvarint(buffer: Buffer, position: int) -> tuple[int, int]:

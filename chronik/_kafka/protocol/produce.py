@@ -23,9 +23,10 @@ _I32: Final = Struct(">i")
 _ACKS_TIMEOUT: Final = Struct(">hi")
 _LEGACY_START: Final = Struct(">hhiih")
 _LEGACY_PARTITION: Final = Struct(">iii")
-_FLEXIBLE_START: Final = Struct(">BhiBB")
-_COUNT_INDEX: Final = Struct(">Bi")
 _PAIR: Final = Struct(">ii")
+_unpack_flexible_start: Final[Callable[[memoryview, int], tuple[int, int, int, int, int]]] = Struct(">BhiBB").unpack_from
+_unpack_count_and_index: Final[Callable[[memoryview, int], tuple[int, int]]] = Struct(">Bi").unpack_from
+_unpack_three_tags: Final[Callable[[memoryview, int], tuple[int, int]]] = Struct(">HB").unpack_from
 
 TOPICS_MAX: Final = 8_192
 PARTITIONS_MAX: Final = 16_384
@@ -36,8 +37,8 @@ PARTITIONS_FREE: Final = 1_000
 _NAMES_MAX: Final = 16_384
 _NAME_BYTES_MAX: Final = 249
 """Longest valid topic name. Longer names are not cached, so that the caches stay below 20 MB."""
-_names: dict[bytes, str] = {}
-_prefixes: dict[tuple[TopicKey, bool], bytes] = {}
+_names: Final[dict[bytes, str]] = {}
+_prefixes: Final[dict[tuple[TopicKey, bool], bytes]] = {}
 
 
 class ProduceRequest:
@@ -182,16 +183,16 @@ def _decode_flexible(buffer: memoryview, position: int, version: int, partitions
     size = len(buffer)
     if size - position < 20:
         return _decode_flexible_any(buffer, position, size, version, partitions_max)
-    null_id, acks, timeout_ms, topic_count, name_length = _FLEXIBLE_START.unpack_from(buffer, position)
+    null_id, acks, timeout_ms, topic_count, name_length = _unpack_flexible_start(buffer, position)
     # Fast path: one topic, one partition, no transactional id, no tags. All varints except the records' length have one byte.
     if null_id == 0 and topic_count == 2:
         name_start, name_end = (position + 9, position + 8 + name_length) if version < 13 else (position + 8, position + 24)
         if (0 < name_length < 128 or version >= 13) and name_end + 6 < size:
-            partition_count, index = _COUNT_INDEX.unpack_from(buffer, name_end)
+            partition_count, index = _unpack_count_and_index(buffer, name_end)
             length, start = read_uvarint(buffer, name_end + 5)
             stop = start + length - 1
-            if partition_count == 2 and length and stop + 3 <= size and bytes(buffer[stop : stop + 3]) == b"\0\0\0":
-                raw = bytes(buffer[name_start:name_end])
+            if partition_count == 2 and length and stop + 3 <= size and _unpack_three_tags(buffer, stop) == (0, 0):
+                raw = buffer[name_start:name_end].tobytes()
                 key: TopicKey = topic_name(raw) if version < 13 else raw
                 return ProduceRequest(None, acks, timeout_ms, [(key, [(index, buffer[start:stop])])]), stop + 3
     return _decode_flexible_any(buffer, position, size, version, partitions_max)

@@ -12,7 +12,7 @@ rest of a produce request. A wrong count harms only the readers of that batch, b
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
 from typing import Final
 
@@ -50,6 +50,17 @@ _OFFSET: Final = Struct(">q")
 _EPOCH: Final = Struct(">i")
 _ATTRIBUTES: Final = Struct(">h")
 _PRODUCER: Final = Struct(">qh")
+
+Stored = tuple[int, int, int, int, int, int, int, int]
+"""See `stored_batches`."""
+
+# Compiled code reaches these without a lookup by name, and knows the types of what they return.
+_unpack_header: Final[Callable[[Buffer, int], tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]]] = HEADER.unpack_from
+_unpack_stored: Final[Callable[[Buffer, int], Stored]] = _APPLIED.unpack_from
+_unpack_walk: Final[Callable[[Buffer, int], tuple[int, int, int]]] = _WALK.unpack_from
+_unpack_length_and_attributes: Final[Callable[[Buffer, int], tuple[int, int]]] = Struct(">8xi9xh").unpack_from
+_pack_offset_into: Final = _OFFSET.pack_into
+_pack_epoch_into: Final = _EPOCH.pack_into
 
 
 class BatchInfo:
@@ -116,8 +127,8 @@ def check_batches(records: memoryview, max_batch_bytes: int, max_set_bytes: int)
             _refuse_magic(magic)
         if left < HEADER_BYTES:
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{left} bytes are left, but a batch header has {HEADER_BYTES}")
-        (base_offset, length, _, _, crc, attributes, last_delta, base_timestamp, max_timestamp, producer_id, epoch, sequence, count) = (
-            HEADER.unpack_from(records, position)
+        (base_offset, length, _, _, crc, attributes, last_delta, base_timestamp, max_timestamp, producer_id, epoch, sequence, count) = _unpack_header(
+            records, position
         )
         size = LOG_OVERHEAD_BYTES + length
         if size < HEADER_BYTES or size > left:
@@ -155,9 +166,10 @@ def has_transactional(records: memoryview) -> bool:
     for _ in range(MAX_BATCHES):
         if len(records) - position < HEADER_BYTES:
             return False
-        if records[position + ATTRIBUTES_POSITION + 1] & TRANSACTIONAL_BIT:
+        length, attributes = _unpack_length_and_attributes(records, position)
+        if attributes & TRANSACTIONAL_BIT:
             return True
-        position += LOG_OVERHEAD_BYTES + max(int.from_bytes(records[position + 8 : position + LOG_OVERHEAD_BYTES], "big", signed=True), 0)
+        position += LOG_OVERHEAD_BYTES + max(length, 0)
     return False
 
 
@@ -218,8 +230,8 @@ def stamp(records: memoryview, batches: Sequence[BatchInfo], base_offset: int, l
     """Write base offset and leader epoch into each batch in place; the CRC does not cover them. Returns the offset after the last record."""
     offset = base_offset
     for batch in batches:
-        _OFFSET.pack_into(records, batch.position, offset)
-        _EPOCH.pack_into(records, batch.position + 12, leader_epoch)
+        _pack_offset_into(records, batch.position, offset)
+        _pack_epoch_into(records, batch.position + 12, leader_epoch)
         offset += batch.record_count
     return offset
 
@@ -242,18 +254,17 @@ def last_sequence(base_sequence: int, record_count: int) -> int:
     return (base_sequence + record_count - 1) & MAX_SEQUENCE
 
 
-def stored_batches(chunks: Sequence[Buffer]) -> Iterator[tuple[int, int, int, int, int, int, int, int]]:
+def stored_batches(chunks: Sequence[Buffer]) -> Iterator[Stored]:
     """Yield (base_offset, length, attributes, last_offset_delta, max_timestamp, producer_id, epoch, base_sequence) of each batch in a stored payload.
 
     A batch may span chunks; the rest is then joined once. Raises DamageError if the payload is not a sequence of whole batches.
     """
-    unpack_from = _APPLIED.unpack_from
     for number, chunk in enumerate(chunks):
         position, end = 0, len(chunk)
         while position < end:
             if end - position < HEADER_BYTES:
                 break
-            header = unpack_from(chunk, position)
+            header = _unpack_stored(chunk, position)
             behind = position + LOG_OVERHEAD_BYTES + header[1]
             if behind > end:
                 break
@@ -266,7 +277,7 @@ def stored_batches(chunks: Sequence[Buffer]) -> Iterator[tuple[int, int, int, in
             return
 
 
-def _spanning(chunks: Sequence[Buffer], number: int, position: int) -> Iterator[tuple[int, int, int, int, int, int, int, int]]:
+def _spanning(chunks: Sequence[Buffer], number: int, position: int) -> Iterator[Stored]:
     if number == len(chunks) - 1:
         raise DamageError(f"stored payload ends inside a batch ({len(chunks[number]) - position} bytes remain)")
     rest = b"".join([memoryview(chunks[number])[position:], *chunks[number + 1 :]])
@@ -284,7 +295,7 @@ def max_timestamp(chunks: Sequence[Buffer]) -> int:
 
 def walk_header(chunk: Buffer, position: int) -> tuple[int, int, int]:
     """Return (base_offset, total size in bytes, last_offset) of the batch whose first 27 bytes are at `position`."""
-    base_offset, length, delta = _WALK.unpack_from(chunk, position)
+    base_offset, length, delta = _unpack_walk(chunk, position)
     if length < HEADER_BYTES - LOG_OVERHEAD_BYTES:
         raise DamageError(f"stored batch {base_offset} has length {length}")
     return base_offset, length + LOG_OVERHEAD_BYTES, base_offset + delta

@@ -199,7 +199,7 @@ def test_a_busy_node_empties_old_journal_files_later(reason: str) -> None:
         store._journal.position = SETTINGS.journal_file_bytes // 2
     store._checkpoints.wanted = reason == "checkpoint"
     store._flushes.starved, store.disk_full = reason == "starved", reason == "full disk"
-    assert store._background._plan_journal(busy=reason != "calm") is not None
+    assert store._background._plan_journal(reason != "calm", store.disk_full) is not None
 
 
 def test_records_of_a_busy_node_do_not_wait_for_room_while_votes_are_flushed() -> None:
