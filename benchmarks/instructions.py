@@ -22,8 +22,9 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
 import chronik
 from benchmarks.client.job import PROMPT
-from benchmarks.context import Context
+from benchmarks.context import Context, WorkloadError
 from benchmarks.processes import Children
+from benchmarks.systems.base import log_tail
 from benchmarks.systems.chronik import OtherVersion
 from benchmarks.systems.security import PREFIX, Security, grant
 
@@ -73,8 +74,10 @@ class Clients:
             self._producer.produce(self._topic, RECORD)
             unanswered = self._producer.flush(WAIT_S)
             message = self._consumer.poll(WAIT_S)
-            if unanswered or message is None or message.value() != RECORD:
-                sys.exit(f"error: a record did not arrive within {WAIT_S} s")
+            if unanswered or message is None:
+                raise WorkloadError(f"a record was not {'acknowledged' if unanswered else 'consumed'} within {WAIT_S} s")
+            if message.error():
+                raise WorkloadError(str(message.error()))
             time.sleep(PAUSE_S)
 
 
@@ -117,6 +120,9 @@ def main() -> None:
         try:
             nodes.start(directory)
             count = measure(nodes, Context(nodes, children, directory), arguments.records)
+        except WorkloadError as error:
+            logs = [f"node {node}:\n{log_tail(nodes.node_directory(node) / 'node.log')}" for node in nodes.ports]
+            sys.exit("\n".join([*logs, f"error: {error}"]))
         finally:
             nodes.stop()
     print(f"{count:,.0f} instructions for a Produce and its Fetch, on three nodes")

@@ -29,7 +29,7 @@ class Pressure:
         self._disconnects.append(disconnect)
 
     def disconnect_producers(self) -> None:
-        """Send producers to other nodes without reading what they have sent. They ask for the leaders again, and repeat it."""
+        """Send producers to other nodes without reading what they have sent. They ask for the leaders again, and repeat it unless acks is 0."""
         for disconnect in self._disconnects:
             disconnect()
 

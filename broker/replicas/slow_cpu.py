@@ -15,7 +15,7 @@ from broker.replicas.cpu_race import PERCENT_MIN, WELL_PERCENT, CpuRace, Result
 from broker.replicas.limping import FACTOR, Limping, successors
 from broker.replicas.memory import MemoryWatch
 from raft.driver import Driver
-from wal.entry import GroupId
+from wal.entry import META_GROUP, GroupId
 from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_cluster")
@@ -131,7 +131,12 @@ class SlowCpu:
         end_ms = self._clock.now_ms() + SHED_MS
         while self._clock.now_ms() < end_ms and leads_all():  # noqa: ASYNC110 - once per hand-over
             await asyncio.sleep(POLL_S)
-        if not leads_all():
+        if not leads_all() and not self._keeps_partitions():
             self._memory.disconnect_producers()
         self._set_starved(False)
         await asyncio.sleep(SHED_MS / 1000)
+
+    def _keeps_partitions(self) -> bool:
+        """Whether the node goes on leading a partition, such as one with a single replica. Producers with acks=0 would not repeat their requests."""
+        partitions = (group for group in self._driver.groups.values() if group.group_id != META_GROUP)
+        return any(group.serving and not group.core.transferee for group in partitions)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from broker.metadata.operations.operations import NewTopic
+from broker.replicas import limping
 from broker.replicas.cpu_race import METHOD_CPU_RACE
 from broker.replicas.limping import METHOD_LIMPING, WELL_MS
 from tests.simulation.scheduler import SECOND_US
@@ -283,6 +284,20 @@ def test_pauses_and_short_shortages_move_nothing():
             scene.cpus(*FAST, 1)
             assert scene.run(3) < 1
         assert scene.leaders() == before and not scene.limping(CPU)
+
+
+@pytest.mark.parametrize("keeps_one", [False, True])
+def test_producers_are_disconnected_only_if_no_partition_stays(keeps_one, monkeypatch):
+    with playing() as scene:
+        disconnects = []
+        scene.nodes[1].node.base.pressure.on_disconnect(lambda: disconnects.append(1))
+        if keeps_one:
+            monkeypatch.setattr(limping, "successors", lambda group, nodes, _slack: sorted(nodes) if group.group_id == META_GROUP else [])
+        assert scene.controller() == 1
+        scene.cpus(*STARVED, 1)
+        scene.run(6)
+        assert scene.controller() != 1 and bool(scene.led(1)) == keeps_one
+        assert len(disconnects) == (not keeps_one)
 
 
 def test_a_node_limps_no_longer_when_the_others_are_as_starved():
