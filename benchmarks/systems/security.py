@@ -60,7 +60,7 @@ class Security:
             "ssl.truststore.type": "PEM",
             "ssl.truststore.location": str(self.authority),
             "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-            "super.users": f"User:{ADMIN};User:CN=node",
+            "super.users": f"User:{ADMIN};User:CN=node,OU=nodes",
         }
 
     def librdkafka(self, user: str) -> dict[str, str]:
