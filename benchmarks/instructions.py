@@ -29,12 +29,12 @@ from benchmarks.systems.chronik import OtherVersion
 from benchmarks.systems.security import PREFIX, Security, grant
 
 RECORD = bytes(range(250))
-WARM_RECORDS = 150
-PAUSE_S = 0.05
+WARM_RECORDS = 200
+PAUSE_S = 0.02
 """Lets the slower follower finish, so that its messages do not travel with those of the next record."""
 WAIT_S = 60
 CALLGRIND = ("valgrind", "--tool=callgrind", "--instr-atstart=no", "--fair-sched=yes", "--toggle-collect=uv__run_timers", "--collect-atstart=yes")
-TIMERS = {"CHRONIK_CLUSTER_RAFT_HEARTBEAT_INTERVAL_MS": "1000", "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": "10000"}
+TIMERS = {"CHRONIK_CLUSTER_RAFT_HEARTBEAT_INTERVAL_MS": "4000", "CHRONIK_CLUSTER_RAFT_ELECTION_TIMEOUT_MS": "40000"}
 
 
 class CountedNodes(OtherVersion):
@@ -101,7 +101,7 @@ def measure(nodes: CountedNodes, context: Context, records: int) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--records", type=int, default=90)
+    parser.add_argument("--records", type=int, default=200)
     parser.add_argument("--program", type=shlex.split, default=chronik.program(), help="command line of another version's chronik-server")
     parser.add_argument("--profiles", type=Path, help="keep callgrind's files in this directory; those of the load end with .2")
     arguments = parser.parse_args()
