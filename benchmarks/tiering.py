@@ -79,7 +79,7 @@ class TieredKafka(Kafka):
             "remote.log.storage.system.enable": "true",
             "remote.log.storage.manager.class.name": "org.apache.kafka.server.log.remote.storage.LocalTieredStorage",
             "remote.log.storage.manager.class.path": f"{PLUGIN}/*",
-            "remote.log.metadata.manager.listener.name": "PLAINTEXT",
+            "remote.log.metadata.manager.listener.name": "CLIENTS",
             "rsm.config.dir": str(self.node_directory(1) / "bucket"),
             "rlmm.config.remote.log.metadata.topic.num.partitions": "1",
             **dict.fromkeys(("rlmm.config.remote.log.metadata.topic.replication.factor", "rlmm.config.remote.log.metadata.topic.min.isr"), "1"),
