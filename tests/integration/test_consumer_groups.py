@@ -3,8 +3,9 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from chronik._kafka.client import groups
+from chronik._kafka.client import group_members, groups
 from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest
 from tests.processes import ROOT
 
 
@@ -83,6 +84,15 @@ def test_pattern_lost_response_and_transaction(kafka, application):
     producer.send_offsets_to_transaction(first.position(first.assignment()), first.consumer_group_metadata(), 30)
     producer.commit_transaction(30)
     assert sum(kafka.committed("g", "orders").values()) == 1
+
+
+@pytest.mark.slow
+def test_a_group_is_described_although_it_is_converted_between_two_requests(application, monkeypatch):
+    application.start(protocol="classic", partition_assignment_strategy="range", heartbeat_interval_ms=100)
+    application.settle("classic", [4])
+    monkeypatch.setitem(group_members._DESCRIBERS, DescribeGroupsRequest.api_key, lambda *_: None)  # still a consumer group at the first one
+    found = groups.describe(application.client, "g")
+    assert (found["assignor"], len(found["members"])) == ("range", 1)
 
 
 @pytest.mark.slow

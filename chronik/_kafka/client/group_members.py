@@ -26,7 +26,8 @@ def describe_members(client: Client, group: str) -> Row | None:
         coordinator = client.coordinator(group)
         served = coordinator.versions()
         described = (describe(coordinator, group) for key, describe in _DESCRIBERS.items() if key in served)
-        return next(filter(None, described), None)
+        # A consumer group becomes a classic one when its last new member leaves, also between two of these requests.
+        return next(filter(None, described), None) or _classic(coordinator, group)
 
     return client.retry(attempt)
 
