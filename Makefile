@@ -210,7 +210,7 @@ sim-long: $(STAMP)
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
 
-# The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--minutes 30' passes options.
+# The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--rows produce' passes options.
 compare: compiled
 	$(BIN)/python -m benchmarks.comparison $(COMPARE)
 

@@ -197,7 +197,7 @@ class Group(Protocol):
     def replicas(self) -> list[ReplicaStatus]: ...
 
     def majority(self) -> int:
-        """The number of voters that hold an entry at least, when it is committed now."""
+        """Return the smallest number of voters that can commit an entry."""
 
     def read(self, job: ReadJob, done: Callable[[BaseException | None], None]) -> None:
         """Run a read job of `log` on a disk thread."""
