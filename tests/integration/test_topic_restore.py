@@ -191,6 +191,7 @@ def test_clients_cannot_use_a_half_restored_topic_and_a_cancel_removes_it(cluste
     assert errors == [KafkaError._MSG_TIMED_OUT]
     assert "half" not in producer.list_topics(timeout=60).topics
     assert producer.list_topics("half", 60).topics["half"].error.code() == KafkaError.LEADER_NOT_AVAILABLE
+    producer.close()  # it keeps asking for the topic, so it would create an empty one after the cancel
     with consumer_of(cluster) as consumer, pytest.raises(KafkaException):
         consumer.get_watermark_offsets(TopicPartition("half", 0), 1)
     assert f"task {task_id} is restoring half already" in restore(cluster, "large --as half", code=1)
