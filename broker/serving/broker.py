@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.transactions.service import TransactionService
 from broker.metadata.image import MetadataImage
-from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.controller import Controller
 from broker.partition.api import Partitions
 from broker.settings import StaticSettings
@@ -67,6 +66,22 @@ class Administration(Protocol):
         """Raises KafkaError(LEADER_NOT_AVAILABLE)."""
 
 
+class Leaders(Protocol):
+    """What handlers read of `broker.metadata.leaders.LeaderTable`."""
+
+    version: int
+
+    def leader_of(self, group: GroupId) -> tuple[int, int]: ...
+
+    def last_leader_of(self, group: GroupId) -> tuple[int, int]: ...
+
+    def isr_of(self, group: GroupId) -> Sequence[int]: ...
+
+    def had_leader(self, group: GroupId) -> bool: ...
+
+    def led_by(self, node: int) -> Mapping[GroupId, int]: ...
+
+
 class Broker(Protocol):
     """Everything that a handler may use."""
 
@@ -80,7 +95,7 @@ class Broker(Protocol):
     def image(self) -> MetadataImage: ...
 
     @property
-    def leaders(self) -> LeaderTable: ...
+    def leaders(self) -> Leaders: ...
 
     @property
     def partitions(self) -> Partitions: ...

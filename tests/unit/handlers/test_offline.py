@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from broker.serving.nearest import nearest_reads
 from broker.settings.broker import REPLICA_SELECTOR
 from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
@@ -37,6 +39,7 @@ def test_an_unreachable_broker_is_listed_while_it_leads():
     check_responses(world.client(), [1, 2], [])
 
 
+@pytest.mark.interpreted("passes a stand-in for a request")
 def test_no_consumer_is_sent_to_a_follower_that_has_just_stopped():
     world = World()
     world.broker.settings = {REPLICA_SELECTOR: "RackAwareReplicaSelector"}

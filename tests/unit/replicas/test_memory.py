@@ -89,6 +89,7 @@ def test_memory_that_is_freed_after_the_last_flush_leaves_the_budget(store: Stor
     assert budget.used_bytes == 10 and not clock.pending_timers
 
 
+@pytest.mark.interpreted("caches a stand-in for a log")
 @pytest.mark.parametrize(("budget_mib", "keeps_caches"), [(128, False), (256, False), (1_024, True)])
 def test_memory_that_an_idle_node_keeps_does_not_leave_the_budget_short(store: Store, budget_mib: int, keeps_caches: bool) -> None:
     """Consumers would get no records."""
