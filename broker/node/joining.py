@@ -27,6 +27,7 @@ from broker.metadata.joining.joiner import (
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import METHOD_SUBMIT
 from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error
+from broker.metadata.planning.reconciler import meta_lacks_voters
 from broker.metadata.replication.group import why_unusable
 from broker.metadata.replication.membership import own_replica
 from broker.node.parts.base import NodeBase
@@ -46,13 +47,14 @@ logger = logging.getLogger("chronik_cluster")
 
 REGISTER_TIMEOUT_MS = 3_000
 RETRY_S = 0.02
+VOTES_WAIT_MS = 5_000
 READ_AGAIN_S = 0.5
 ASK_SEEDS_S, SEEDS_ANSWER_S = 1.0, 0.2
 REPORT_AFTER_S, REPORT_INTERVAL_S = 1.0, 0.5
 
 
 class Joining:
-    """Use: `serve_peers` and `find`, then `create_meta`, then (with the member made) `register`."""
+    """Use: `serve_peers` and `find`, then `create_meta`, then (with the member made) `register` and `wait_for_votes`."""
 
     def __init__(self, base: NodeBase, progress: Progress) -> None:
         self._base = base
@@ -61,6 +63,7 @@ class Joining:
         if problem := base.identities.repair():
             logger.warning("%s; it is written again", problem)
         self._identity = base.identities.load()
+        self._is_new = self._identity is None or self._identity.state != "member"
         links = base.links
         self._joiner = Joiner(
             self._registration(), links.seeds, base.identities, links.call_address, links.why_unreachable, base.clock, base.random_id
@@ -233,6 +236,21 @@ class Joining:
                 asking.result()  # raises if the seeds belong to another cluster; a former single node would otherwise serve alone
         finally:
             asking.cancel()
+
+    async def wait_for_votes(self, member: Member) -> None:
+        """At its first start, wait until `__meta` has its voters, so that a new cluster whose nodes are ready survives the loss of one.
+
+        The wait is limited, because a vote may be meant for a broker that is down.
+        """
+        clock, group = self._base.clock, member.meta_group
+        end_ms = clock.now_ms() + VOTES_WAIT_MS
+        while self._is_new and clock.now_ms() < end_ms:
+            membership = group.core.membership
+            is_changing = bool(membership.voters_outgoing) or group.changing_membership
+            if not is_changing and not meta_lacks_voters(self._base.image(), len(membership.voters)):
+                return
+            self._progress.reasons = ("the metadata does not have all its voters yet",)
+            await self._pause(RETRY_S)
 
     async def _registered(self, member: Member, registration: RegisterBroker) -> bool:
         """One attempt to register. After success, this node's image includes everything that was committed before."""

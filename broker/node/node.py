@@ -185,6 +185,7 @@ class Node:
             await self._clients.listener.start(via.host, via.port, via=via)
             if via.shared_port:
                 await self._clients.listener.start(via.host, via.shared_port, reuse_port=True, via=via)
+        await joining.wait_for_votes(member)
         progress.stage, progress.reasons = "ready", ()
         base.watchdog.start(asyncio.get_running_loop())
         joining.know_peers(member, base.image())

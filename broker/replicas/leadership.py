@@ -10,13 +10,14 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from broker.io.links import Links
 from broker.io.steps import CHANGE, ELEMENTS_PER_STEP, Steps
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
-from broker.metadata.planning.reconciler import ChangeMembers, Displaced, Reconciler, Step, TransferLeader, displaced
+from broker.metadata.planning.reconciler import ChangeMembers, Displaced, Reconciler, Step, TransferLeader, displaced, meta_lacks_voters
 from broker.replicas.group_views import alive_nodes, view_of
 from raft.core.replica_id import node_of
 from raft.driver import Driver
@@ -81,8 +82,7 @@ class Leadership:
     def reconcile(self, now_ms: int) -> Steps[None]:
         """Plan and start the next steps for `__meta` and for all leaderships. Part of a job of `Housekeeping` on the leader of `__meta`."""
         image, alive, meta = self._image(), alive_nodes(self._driver), self._driver.groups[META_GROUP]
-        if meta.serving and (step := self._reconciler.plan_meta(now_ms, image, view_of(meta), alive)) is not None:
-            self.carry_out(step)
+        self._reconcile_meta(now_ms)
         self._busy_since_ms = min(self._busy_since_ms, now_ms) if self._driver.elections.busy else math.inf
         if 0 <= now_ms - self._busy_since_ms < ELECTIONS_FIRST_MS:
             return
@@ -110,6 +110,24 @@ class Leadership:
             self.carry_out(step)
             yield 5 * CHANGE
 
+    def complete_voters(self) -> None:
+        """While `__meta` lacks voters, take its next step without waiting for `reconcile`: new nodes are not ready until then."""
+        meta, clock = self._driver.groups[META_GROUP], self._driver.clock
+        if meta.serving and meta_lacks_voters(self._image(), len(meta.core.membership.voters)):
+            clock.call_soon(lambda: self._reconcile_meta(clock.now_ms()))
+
+    def _reconcile_meta(self, now_ms: int) -> None:
+        meta = self._driver.groups[META_GROUP]
+        if not meta.serving:
+            return
+        step = self._reconciler.plan_meta(now_ms, self._image(), view_of(meta), alive_nodes(self._driver))
+        if step is not None:
+            self.carry_out(step)
+
+    def _changed(self, group: GroupId, done: bool) -> None:
+        if done and group == META_GROUP:
+            self.complete_voters()
+
     def _may_move_leaders(self, now: tuple[object, int, frozenset[int]]) -> bool:
         """False if leaderships stay where they are, or if all preferred leaders led and nothing has changed."""
         if self._settings.get("auto.leader.rebalance.enable") is False:
@@ -123,7 +141,7 @@ class Leadership:
         if isinstance(step, ChangeMembers):
             group = self._driver.groups.get(step.group)
             if group is not None and group.serving:
-                group.change_membership(step.voters, step.learners, lambda ok: None)
+                group.change_membership(step.voters, step.learners, partial(self._changed, step.group))
         elif step.leader == self._driver.identity.node:
             self._transfer(step.group, step.target)
         else:

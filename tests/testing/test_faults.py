@@ -126,6 +126,15 @@ def test_a_killed_leader_is_replaced_and_restarts_with_its_data(kafka_cluster: C
     assert len(kafka.records("orders")) == 4
 
 
+def test_a_new_cluster_survives_the_loss_of_its_first_node_at_once() -> None:
+    """That node created the cluster, so it is the only voter of the metadata at first."""
+    with Cluster(nodes=3) as cluster:
+        cluster.kill(1)
+        cluster.create_topic("orders", replication_factor=2)
+        cluster.produce("orders", "one")
+        assert len(cluster.records("orders")) == 1
+
+
 def test_a_paused_leader_is_replaced_and_continues_as_a_follower(kafka_cluster: Cluster) -> None:
     kafka = kafka_cluster
     kafka.create_topic("orders")

@@ -106,6 +106,12 @@ def meta_voters_wanted(eligible: int) -> int:
     return min(META_VOTERS_MAX, eligible - 1 + eligible % 2)
 
 
+def meta_lacks_voters(image: MetadataImage, voters: int) -> bool:
+    """Whether `__meta` would get more than `voters` voters if all registered brokers had caught up."""
+    racks = len({broker.rack or node for node, broker in image.brokers.items()})
+    return voters < meta_voters_wanted(racks if racks >= 3 else len(image.brokers))
+
+
 def plan_meta(image: MetadataImage, view: GroupView, alive: frozenset[int], lost: frozenset[int] = frozenset()) -> Step | None:
     """Return the next step for the group of `__meta`: every registered broker is a member, up to five are voters, in different racks if possible.
 

@@ -312,6 +312,8 @@ class Member:
         self.replicas.on_image(old, new)
         if old.broker_configs is not new.broker_configs or old.topics is not new.topics or old.tasks is not new.tasks:
             self._throttling.check_all(self._base.clock.now_ms())
+        if old.brokers is not new.brokers:
+            self.leadership.complete_voters()
         self.coordination.on_image(old, new)
         self.mirrors.on_image(old, new)
 

@@ -21,6 +21,7 @@ from broker.metadata.planning.reconciler import (
     Step,
     TransferLeader,
     displaced,
+    meta_lacks_voters,
     meta_voters_wanted,
     plan_meta,
     plan_partition,
@@ -38,6 +39,16 @@ def cluster(count: int, racks: list[str | None] | None = None) -> MetadataImage:
 
 def test_meta_voters_wanted() -> None:
     assert [meta_voters_wanted(n) for n in range(9)] == [0, 1, 2, 3, 3, 5, 5, 5, 5]
+
+
+@pytest.mark.parametrize(
+    ("racks", "voters"),
+    [([None], 1), ([None] * 2, 2), ([None] * 4, 3), ([None] * 7, 5), (list("aabbb"), 5), (list("aabbcc"), 3), (["a", "a", "b", None, None], 3)],
+)
+def test_meta_lacks_voters_until_it_has_all_that_are_planned(racks, voters):
+    image = cluster(len(racks), racks)
+    assert meta_lacks_voters(image, voters - 1)
+    assert not meta_lacks_voters(image, voters)
 
 
 def test_live_registered_brokers_become_learners_one_by_one() -> None:
