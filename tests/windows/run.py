@@ -86,7 +86,8 @@ def prepare_python() -> None:
 
 
 def requirements() -> list[str]:
-    declared = map(Requirement, tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"])
+    project = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
+    declared = map(Requirement, project["dependencies"] + project["optional-dependencies"]["sql"])  # the tutorial has a query
     windows = {"sys_platform": "win32", "platform_system": "Windows", "platform_machine": "AMD64", "python_version": PYTHON}
     needed = [one for one in declared if one.marker is None or one.marker.evaluate(windows)]
     return [*(f"{one.name}{one.specifier}" for one in needed), *TEST_TOOLS, *ONLY_ON_WINDOWS]
