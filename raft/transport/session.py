@@ -85,17 +85,21 @@ class Session:
         loop = asyncio.get_running_loop()
         reader = loop.create_task(self._read(read, receive))
         writer = loop.create_task(self._write(write))
+        causes: tuple[asyncio.Future[str], ...] = (reader, self._ended, writer)
+        cancellation: asyncio.CancelledError | None = None
         try:
-            await asyncio.wait((reader, writer, self._ended), return_when=asyncio.FIRST_COMPLETED)
-            if reader.done():
-                return reader.result()
-            return self._ended.result() if self._ended.done() else writer.result()
-        finally:
-            self.end("closed")
-            reader.cancel()
-            writer.cancel()
-            await asyncio.wait((reader, writer))
-            self._queue.clear()
+            await asyncio.wait(causes, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError as error:
+            cancellation = error  # raised below, because compiled code must not await while it handles an exception (docs/adr/0045)
+        finished = [cause for cause in causes if cause.done()]
+        self.end("closed")
+        reader.cancel()
+        writer.cancel()
+        await asyncio.wait((reader, writer))
+        self._queue.clear()
+        if cancellation is not None:
+            raise cancellation
+        return finished[0].result()
 
     async def _read(self, read: Callable[[], Awaitable[Any]], receive: Receive) -> str:
         while True:

@@ -13,6 +13,13 @@ from setup import COMPILED
 ROOT = Path(__file__).parents[2]
 
 
+def pauses_in_handlers(node: ast.AST) -> Iterator[ast.expr]:
+    """Each `await` and `yield` in `node` that can run while it handles an exception."""
+    statements = node.body if isinstance(node, ast.ExceptHandler) else node.finalbody if isinstance(node, ast.Try) else []
+    for statement in statements:
+        yield from (one for one in ast.walk(statement) if isinstance(one, ast.Await | ast.Yield | ast.YieldFrom))
+
+
 def changed_meanings(tree: ast.Module) -> Iterator[str]:
     """All places that would behave differently when compiled."""
     for node in ast.walk(tree):
@@ -20,6 +27,8 @@ def changed_meanings(tree: ast.Module) -> Iterator[str]:
             yield f"line {node.lineno}: class {node.name} would lose its keywords, as those of msgspec's structs"
         if isinstance(node, ast.BinOp) and isinstance(node.right, ast.Call) and ast.unparse(node.right.func).endswith(".keys"):
             yield f"line {node.lineno}: a frozenset with the keys of a dict gives a set, which is a TypeError; write frozenset(…) around the keys"
+        for pause in pauses_in_handlers(node):
+            yield f"line {pause.lineno}: the exception would stay the thread's current one, and the context of later ones; pause after the handler"
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             caught: dict[str, str] = {}
             for handler in (one for one in ast.walk(node) if isinstance(one, ast.ExceptHandler) and one.name and one.type):
@@ -37,3 +46,8 @@ def test_code_that_changes_its_meaning_is_found() -> None:
     function = "    def f(self):\n        try: pass\n        except A as e: pass\n        except B as e: pass\n        return a - b.keys()\n"
     text = f"class Stored(Base, array_like=True):\n{function}"
     assert [found.split(":")[0] for found in changed_meanings(ast.parse(text))] == ["line 1", "line 5", "line 6"]
+
+
+def test_a_pause_in_a_handler_is_found() -> None:
+    text = "async def f():\n    try: await a\n    except A: await b\n    finally: await c\n"
+    assert sorted(found.split(":")[0] for found in changed_meanings(ast.parse(text))) == ["line 3", "line 4"]
