@@ -11,6 +11,7 @@ from copy import copy
 from typing import NamedTuple
 
 import crc32c
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -280,6 +281,7 @@ def test_cleaned_logs_agree_with_the_model(steps: list[tuple[str, int, object, o
         check_log(history)
 
 
+@pytest.mark.interpreted("copies entries")
 @settings(max_examples=examples(50), deadline=None)
 @given(st.lists(step, min_size=25, max_size=60), st.floats(0.2, 1), st.floats(0, 1), st.booleans())
 def test_replica_that_reads_from_two_others(steps: list[tuple[str, int, object, object]], joins: float, reads: float, swapped: bool) -> None:

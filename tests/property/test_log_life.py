@@ -124,6 +124,7 @@ def check_power_cut(life: Life, at: int, disk: WatchedDisk, random: Random, keep
 
 
 @pytest.mark.slow
+@pytest.mark.interpreted("copies a topic's settings with pickle")
 @pytest.mark.parametrize("helper", [pytest.param(False, id="thread"), pytest.param(True, id="process", marks=pytest.mark.long)])
 @pytest.mark.parametrize("keep", ["random", *(pytest.param(keep, marks=pytest.mark.long) for keep in ("none", "all"))])
 def test_power_cut_at_every_change_of_a_disk(keep: Keep, helper: bool, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -73,6 +73,7 @@ def test_a_part_of_a_large_entry_is_copied_or_counted_in_full(world: World, monk
     assert world.services.reading.used_bytes >= len(entry) if size > COPIED_BYTES else sys.getrefcount(entry) == references
 
 
+@pytest.mark.interpreted("replaces the authorizer")
 def test_an_error_in_a_later_turn_releases_what_was_gathered(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     put(log(world), bytes(10_000))
     client = world.client()
