@@ -112,7 +112,8 @@ def test_a_node_killed_during_a_snapshot_transfer_recovers(tmp_path: Path) -> No
         cluster.wait_ready()
         admin.create_topics([NewTopic("after", 1, 3)])["after"].result(30)
         wait_until("the same topics everywhere", lambda: {frozenset(topics(n)) for n in cluster.nodes.values()} == {frozenset({"__meta", "after"})})
-        assert not list((late.directory / "data" / "snapshots").glob("*.new"))
+        snapshots = late.directory / "data" / "snapshots"
+        wait_until("no unfinished snapshot", lambda: not list(snapshots.glob("*.new")))  # the node may just be writing one of its own
         assert cluster.surprises() == []
 
 
