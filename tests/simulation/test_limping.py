@@ -13,6 +13,7 @@ from broker.metadata.operations.operations import NewTopic
 from broker.replicas import limping
 from broker.replicas.cpu_race import METHOD_CPU_RACE
 from broker.replicas.limping import METHOD_LIMPING, WELL_MS
+from broker.replicas.slow_cpu import SHED_MS
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
 from wal.entry import META_GROUP
@@ -26,6 +27,8 @@ STARVED, FAST = (2, 100), (100, 0)
 CPU = "cpu_limping"
 STEP_US = 100_000
 WELL_S = WELL_MS // 1000
+WITH_RACE_S = 2.5
+"""Longest wait of a producer if a short fault starts a race, in which the node takes no records."""
 
 
 class Scene:
@@ -278,11 +281,12 @@ def test_pauses_and_short_shortages_move_nothing():
             scene.run(0.7)
             scene.cpus(*FAST, 1)
             clock.resume()
-            assert scene.run(3) < 1
+            assert scene.run(3) < WITH_RACE_S
             scene.cpus(*STARVED, 1)
             scene.run(0.7)
             scene.cpus(*FAST, 1)
-            assert scene.run(3) < 1
+            assert scene.run(3) < WITH_RACE_S
+        assert scene.run(3) < 1
         assert scene.leaders() == before and not scene.limping(CPU)
 
 
@@ -313,8 +317,10 @@ def test_a_race_without_an_answer_stops_no_writes_for_long():
     with playing() as scene:
         scene.cluster.network.call_delay_us = lambda method, _: 60 * SECOND_US if method == METHOD_CPU_RACE else 0
         scene.cpus(*STARVED, 1)
-        scene.run(4)
-        assert not scene.nodes[1].node.base.pressure.paused and scene.run(4) < 3
+        pressure = scene.nodes[1].node.base.pressure
+        scene.wait(lambda: pressure.paused, 4)
+        scene.wait(lambda: not pressure.paused, SHED_MS / 1000 + 0.5)
+        assert scene.run(4) < 3
 
 
 def test_peers_of_an_older_release_do_not_race():
