@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from chronik._kafka.client import groups, topics
 from chronik._kafka.client.consumer import Reader
-from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check
 from chronik._kafka.client.producer import murmur2
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import metadata, produce
@@ -89,8 +89,17 @@ class Topics:
         wait_for_all_nodes(self._cluster, f"the deletion of topic {name!r}", lambda client: _describe(client, name).topic_id != topic_id)
 
     def leader(self, name: str, partition: int) -> Node:
-        """The node that leads a partition."""
-        return retry(self._cluster, f"leader of {name}-{partition}", lambda client: _leader(client, name, partition))
+        """The node that leads a partition. All running nodes must name it, because one that was just resumed may still name itself."""
+
+        def attempt(client: Attempt) -> Node:
+            leader = _leader(client, name, partition)
+            for node in self._cluster.running():
+                with Attempt(self._cluster, node) as other:
+                    if _leaders(other, name).get(partition) != leader.node_id:
+                        raise UnreachableError(f"node {node.node_id} names another leader")
+            return leader
+
+        return retry(self._cluster, f"leader of {name}-{partition}", attempt)
 
     def records(self, name: str, partition: int | None) -> list[tuple[int, Record]]:
         """Committed records as (partition, record), by partition and offset, without records of open and aborted transactions."""
