@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -43,6 +44,11 @@ KAFKA_SETTINGS = {
     "controller.quorum.fetch.timeout.ms": _HOUR_MS,
     "replica.lag.time.max.ms": _HOUR_MS,
 }
+
+
+def _is_open(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Cluster:
@@ -112,9 +118,13 @@ class Cluster:
         """Versions and settings. Chronik's come from a running node, which may belong to another installation."""
         if not isinstance(self.system, Chronik):
             return self.system.about()
-        request = urllib.request.Request(f"http://127.0.0.1:{self.system.ports[1][2]}/admin/node/info")
+        port = self.system.ports[1][2]
+        wait_until("the admin port, which opens after Kafka's", lambda: _is_open(port))
+        request = urllib.request.Request(f"http://127.0.0.1:{port}/admin/node/info")
         if self.system.security:
-            header, _, token = (self.system.node_directory(1) / "data" / "admin.header").read_text().partition(":")
+            token_file = self.system.node_directory(1) / "data" / "admin.header"
+            wait_until("the token of the admin API", token_file.exists)
+            header, _, token = token_file.read_text().partition(":")
             request.add_header(header, token.strip())
         with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as response:
             info = json.load(response)
