@@ -130,7 +130,7 @@ def test_a_new_cluster_survives_the_loss_of_its_first_node_at_once() -> None:
     """That node created the cluster, so it is the only voter of the metadata at first."""
     with Cluster(nodes=3) as cluster:
         cluster.kill(1)
-        cluster.create_topic("orders", replication_factor=2)
+        cluster.create_topic("orders")
         cluster.produce("orders", "one")
         assert len(cluster.records("orders")) == 1
 
