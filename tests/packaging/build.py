@@ -30,8 +30,13 @@ def clean_environment(**more: str) -> dict[str, str]:
 
 
 def build_sources(folder: Path) -> Path:
-    """Build the source distribution in the empty `folder`, and return its path."""
-    subprocess.run([sys.executable, "-c", _SOURCE, folder], cwd=CHECKOUT, env=clean_environment(), stdout=subprocess.DEVNULL, check=True)
+    """Build the source distribution in the empty `folder`, and return its path.
+
+    Builds take turns, because setuptools assembles each in the same directory of the checkout, and then deletes that.
+    """
+    with open(CHECKOUT / "setup.py", "rb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        subprocess.run([sys.executable, "-c", _SOURCE, folder], cwd=CHECKOUT, env=clean_environment(), stdout=subprocess.DEVNULL, check=True)
     return next(folder.glob("*.tar.gz"))
 
 
