@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import tempfile
 from collections.abc import Iterator
@@ -17,6 +18,9 @@ from tests.examples import examples
 pytest_plugins = ["chronik.pytest_plugin", "tests.overhead"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
+GIB = 1 << 30
+NEARLY_FULL_BYTES = 6 * GIB
+"""A little above what a node keeps free on a large disk."""
 SLOW = (
     "integration/test_two_versions.py",
     "integration/test_console.py",
@@ -77,6 +81,15 @@ settings.load_profile("random" if os.environ.get("TEST_EXAMPLES") == "random" el
 
 def pytest_report_header() -> str:
     return f"hot modules: {running()}"
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    """Name a cause that the failed tests show only as timeouts."""
+    place = tempfile.gettempdir()
+    free_bytes = shutil.disk_usage(place).free
+    if exitstatus == pytest.ExitCode.TESTS_FAILED and free_bytes < NEARLY_FULL_BYTES:
+        terminalreporter.line(f"Only {free_bytes / GIB:.1f} GiB are free in {place}. On a nearly full disk, nodes are degraded and restores wait.")
+        terminalreporter.line("Free some space, or set TMPDIR to a directory on another disk.")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
