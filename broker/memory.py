@@ -81,6 +81,10 @@ class MemoryBudget:
         """Less than an eighth is left: work that can wait must not start."""
         return self.limit_bytes - self.used_bytes < self.limit_bytes // 8
 
+    def is_nearly_used_up_without(self, account: MemoryAccount) -> bool:
+        """The same for work that frees what `account` holds, and so must not wait for it."""
+        return self.limit_bytes - self.used_bytes + account.used_bytes < self.limit_bytes // 8
+
     def part(self, wanted_bytes: int) -> int:
         """The limit of a cache or queue: `wanted_bytes`, or less if the budget is small."""
         return min(wanted_bytes, self.limit_bytes // PART_SHARE)

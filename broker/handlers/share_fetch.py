@@ -107,7 +107,7 @@ class _PendingFetch:
     def _look(self) -> None:
         share, demand, budget = self._share, self._demand, self._share.services.budget
         self._scheduled = False
-        if share.session.ended or budget.nearly_used_up:
+        if share.session.ended or budget.is_nearly_used_up_without(share.shares.context.windows):
             self._due.clear()
         elif budget.short:
             demand.size_bytes = min(demand.size_bytes, SHORT_BYTES)

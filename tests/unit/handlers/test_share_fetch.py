@@ -167,3 +167,25 @@ def test_a_full_journal_confirms_and_delivers_nothing(monkeypatch):
         patch.setattr(context, "node", context.node._replace(journal_full=lambda: True))
         assert member.acknowledge((0, 0, Verdict.ACCEPT)) == ErrorCode.KAFKA_STORAGE_ERROR and not member.fetch()
     assert member.fetch((0, 0, Verdict.ACCEPT)) == {1: 1}
+
+
+def test_batches_that_fill_the_memory_budget_are_delivered():
+    bench = Bench(broker={"queued.max.request.bytes": str(512 << 10)}, partitions=8)
+    for index in range(8):
+        bench.produce(value=bytes(90_000), index=index)
+    bench.restart()  # so that all are read from the disk at once
+    member, served = bench.join(), []
+    for _ in range(20):
+        member.fetch(partitions=range(8))
+        served += [part.partition_index for part in member.parts if part.acquired_records]
+    assert sorted(served) == list(range(8))
+
+
+def test_nothing_is_delivered_while_others_use_the_memory_up():
+    bench = Bench()
+    bench.produce()
+    member, budget = bench.join(), bench.process.node.base.memory
+    budget.account("others").set(budget.limit_bytes - budget.limit_bytes // 10)
+    assert member.fetch() == {}
+    budget.account("others").set(0)
+    assert member.fetch() == {0: 1}
