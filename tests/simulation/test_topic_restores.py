@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from broker.backup.topic import running
+from broker.backup.topic import reading, running
 from broker.backup.topic.reading import ChainReader
 from tests.simulation.seeds import SEEDS
 from tests.simulation.workloads import run_seed
@@ -18,6 +18,13 @@ def test_each_kind_of_topic_comes_back_from_chains_that_do_not_list_their_tiered
     counts = run_seed(0, "restores", scene="short").counts
     assert counts["restore_done"] == 3
     assert counts["closed"]
+
+
+@pytest.mark.slow
+def test_a_restore_does_not_wait_for_the_memory_that_its_own_downloads_hold(monkeypatch):
+    download, most_of_the_budget = reading._Download, 240 << 20
+    monkeypatch.setattr(reading, "_Download", lambda size_bytes, run: download(most_of_the_budget, run))
+    assert run_seed(0, "restores", scene="short").counts["restore_done"] == 3
 
 
 @pytest.mark.slow

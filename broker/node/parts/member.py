@@ -32,6 +32,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
+from broker.remote.requests import TRANSFERS
 from broker.replicas.agreement import METHOD_COMPACTED, Agreement
 from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
@@ -208,9 +209,10 @@ class Member:
         links.serve(METHOD_SHARE, self._throttling.serve_share)
 
     def _has_room(self) -> bool:
-        """Mirrors and restores stop long before producers would be paused."""
+        """Mirrors and restores stop long before producers would be paused. Downloads do not count, because only writing them frees their memory."""
         base = self._base
-        short = base.pressure.paused or base.store.disk_full or base.memory.nearly_used_up
+        lacks_memory = base.memory.is_nearly_used_up_without(base.memory.account(TRANSFERS))
+        short = base.pressure.paused or base.store.disk_full or lacks_memory
         return not short and self.memory.pending_bytes <= self.memory.pending_bytes_max // 4
 
     def _restores(self, base: NodeBase, short_of_disk: Callable[[], Collection[int]]) -> TopicRestores:
