@@ -58,13 +58,18 @@ def upgrade() -> None:
         print("+" if line in current else "-", line)
 
 
-def run_tests(constraints: Iterable[str]) -> int:
-    """Run tests, nodes included, in a new environment; returns the exit code of pytest."""
+def run_tests(pins: list[str]) -> int:
+    """Run tests, nodes included, in a new environment; returns the exit code of pytest.
+
+    `pins` are installed last, because some development tools ask for newer versions than a user needs.
+    """
     with tempfile.TemporaryDirectory() as directory:
-        python, file = Path(directory, "bin", "python"), Path(directory, "constraints.txt")
+        python = Path(directory, "bin", "python")
+        install = [python, "-m", "pip", "install", "--quiet"]
         subprocess.run([sys.executable, "-m", "venv", directory], check=True)
-        file.write_text("\n".join(constraints))
-        subprocess.run([python, "-m", "pip", "install", "--quiet", f"--constraint={file}", *PROJECT], check=True)
+        subprocess.run([*install, *PROJECT], check=True)
+        if pins:
+            subprocess.run([*install, "--no-warn-conflicts", f"--editable={CHECKOUT}", *pins], check=True)
         subprocess.run([python, "-m", "pip", "list", "--format=freeze"], check=True)
         return subprocess.run([python, "-m", "pytest", *TESTS], cwd=CHECKOUT, check=False).returncode
 

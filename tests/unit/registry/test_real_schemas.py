@@ -1,6 +1,7 @@
 """Schemas as other tools write them, and as other registries have accepted them."""
 
 import json
+from importlib import resources
 from unittest.mock import Mock
 
 import pytest
@@ -11,6 +12,9 @@ from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema
 from tests.unit.registry.harness import Api, record, text
 from tests.unit.registry.schemas import P3, parse
+
+HAS_FEATURE_FILES = resources.files("grpc_tools").joinpath("_proto/google/protobuf/java_features.proto").is_file()
+NEEDS_FEATURE_FILES = pytest.mark.skipif(not HAS_FEATURE_FILES, reason="java_features.proto comes with grpcio-tools 1.80")
 
 
 def test_avro_comments_make_no_new_version():
@@ -25,7 +29,11 @@ def test_avro_comments_are_not_stored():
 
 
 @pytest.mark.parametrize(
-    "schema", [P3 + "message M { confluent.type.Decimal a = 1; }", 'edition = "2023"; import "google/protobuf/java_features.proto"; message M {}']
+    "schema",
+    [
+        P3 + "message M { confluent.type.Decimal a = 1; }",
+        pytest.param('edition = "2023"; import "google/protobuf/java_features.proto"; message M {}', marks=NEEDS_FEATURE_FILES),
+    ],
 )
 def test_what_0_2_cannot_parse_waits_for_finalize(schema):
     api = Api()
@@ -66,6 +74,7 @@ def test_connect_needs_no_imports():
     assert parse("PROTOBUF", P3 + 'message M { confluent.type.Decimal a = 1 [(confluent.field_meta).doc = "x"]; }').messages() == ["M"]
 
 
+@NEEDS_FEATURE_FILES
 def test_features_of_editions_break_readers():
     source = 'edition = "2023"; import "google/protobuf/java_features.proto"; %s message M { M a = 1; map<int32, M> b = 2; int32 c = 3 %s; }'
     new = parse("PROTOBUF", source % ("option features.message_encoding = DELIMITED;", "[features.field_presence = LEGACY_REQUIRED]"))
