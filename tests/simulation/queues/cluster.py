@@ -13,6 +13,8 @@ from tests.simulation.queues.wire import Wire, group_settings
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, WholeCluster
 
+FIRST_BEAT_US = 10 * SECOND_US
+"""Members begin to send heartbeats when a queue is not empty so long after the faults."""
 BROKERS = {
     "offsets.topic.num.partitions": "1",
     "group.share.record.lock.duration.ms": str(LOCK_MS),
@@ -34,6 +36,7 @@ class QueueCluster(WholeCluster):
         super().__init__(seed, **options)
         self.pace_us = min(self.pace_us, 200_000)
         self.coordinator, self.healing, self.deliveries = None, False, []
+        self.members = []
         for process in self.nodes.values():
             process.configure = lambda config: replace(config, kafka={**config.kafka, **BROKERS})
         self.scheduler.at(SECOND_US, self._prepare)
@@ -53,7 +56,7 @@ class QueueCluster(WholeCluster):
         for producer in self.topics[name]:
             self.deliveries.append(Deliveries(producer))
             for number in range(2):
-                Member(self, self.deliveries[-1], f"{producer.number}.{number}")
+                self.members.append(Member(self, self.deliveries[-1], f"{producer.number}.{number}"))
 
     def is_compacted(self, group):
         return self.seed % 2 == 1
@@ -75,6 +78,8 @@ class QueueCluster(WholeCluster):
         super().check_records()
         live = [one for one in self.deliveries if not one.producer.stopped]
         end_us = self.scheduler.now_us + HEAL_US
+        for member in self.members:
+            self.scheduler.at(FIRST_BEAT_US, member.beat)
         while trouble := "".join(self._unfinished(one.producer.group) for one in live):
             if self.scheduler.now_us > end_us:
                 raise Broken(f"QueueNotEmptied: {trouble}")

@@ -67,8 +67,17 @@ class Member:
 
     def join(self):
         if not self.producer.stopped and self.connect(self.cluster.coordinator):
-            beat = ShareGroupHeartbeatRequest(group_id="g", member_id=self.name, subscribed_topic_names=[self.producer.name])
-            self.send(beat, lambda response: self.later(50_000, self.join if response.error_code else self.open))
+            self.send(self.heartbeat(), lambda response: self.later(50_000, self.join if response.error_code else self.open))
+
+    def heartbeat(self):
+        return ShareGroupHeartbeatRequest(group_id="g", member_id=self.name, subscribed_topic_names=[self.producer.name])
+
+    def beat(self):
+        """Real members do so every few seconds. Only then does a coordinator with stale metadata store a topic that was made again."""
+        process = self.cluster.leader_for_clients(self.cluster.coordinator)
+        if not self.producer.stopped and process is not None and process.serving:
+            Wire(process).send(self.heartbeat(), lambda _: None)
+            self.cluster.scheduler.at(self.random.randrange(2 * SECOND_US, 8 * SECOND_US), self.beat)
 
     def open(self):
         self.epoch = 0
