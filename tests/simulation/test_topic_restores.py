@@ -11,8 +11,8 @@ from tests.simulation.workloads import run_seed
 
 @pytest.mark.slow
 def test_each_kind_of_topic_comes_back_from_chains_that_do_not_list_their_tiered_objects(monkeypatch):
-    def as_of_0_3(requests, chain):
-        return ChainReader(requests, replace(chain, spans=None))
+    def as_of_0_3(requests, chain, allowance):
+        return ChainReader(requests, replace(chain, spans=None), allowance)
 
     monkeypatch.setattr(running, "ChainReader", as_of_0_3)
     counts = run_seed(0, "restores", scene="short").counts

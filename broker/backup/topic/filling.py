@@ -58,6 +58,7 @@ class Filler:
             async for stretch in stretches:
                 earlier_end = writer.end_offset
                 await self._append(stretch)
+                del stretch  # the reader may wait long for the next one
                 await self._wait_applied(earlier_end)  # so the slowest part of a majority sets the pace
         self._skip_to(head.start_offset)
 

@@ -15,11 +15,12 @@ from typing import NamedTuple
 import msgspec
 
 from broker.backup.archive import Archive, Chain, Damaged, Piece, Start, read_entries
+from broker.backup.topic.allowance import Allowance
 from broker.partition.observer import split_state
 from broker.partition.state import decode_command, decode_state
 from broker.partition.tier_state import TierState
 from broker.remote.bucket import DamagedObject, MissingObject, Readable
-from broker.remote.requests import TRANSFERS, Requests
+from broker.remote.requests import Requests
 from broker.remote.spans import Span, unpack_index
 from chronik._kafka.records.batch import LOG_OVERHEAD_BYTES, stored_batches
 from wal.entry import Entry, EntryKind
@@ -52,8 +53,9 @@ class _Download(NamedTuple):
 class ChainReader:
     """Methods raise Damaged if an object is lost, and BackupError or BucketError if the bucket does not answer."""
 
-    def __init__(self, requests: Requests, chain: Chain) -> None:
+    def __init__(self, requests: Requests, chain: Chain, allowance: Allowance) -> None:
         self._requests = requests
+        self._allowance = allowance
         self._chain = chain
 
     async def head(self) -> Head:
@@ -78,9 +80,12 @@ class ChainReader:
         return tier.spans
 
     async def stretches(self, head: Head, offset: int) -> AsyncGenerator[Stretch, None]:
-        """All from `offset` on. They may overlap, and begin below it. A few are downloaded ahead."""
+        """All from `offset` on. They may overlap, and begin below it. A few are downloaded ahead.
+
+        The memory of one counts as free when the next is asked for, so the caller must not keep it.
+        """
         memory = self._requests.memory
-        account = memory.account(TRANSFERS)
+        allowance = self._allowance
         running: deque[tuple[int, asyncio.Future[Stretch]]] = deque()
 
         def is_full() -> bool:
@@ -90,18 +95,21 @@ class ChainReader:
         try:
             async with aclosing(self._downloads(head, offset)) as downloads:
                 async for download in downloads:
-                    account.add(download.size_bytes)
+                    while running and not allowance.fits(download.size_bytes):
+                        yield await running[0][1]
+                        allowance.give_back(running.popleft()[0])
+                    await allowance.take(download.size_bytes)
                     running.append((download.size_bytes, _start(download)))
                     while running and is_full():
                         yield await running[0][1]
-                        account.add(-running.popleft()[0])
+                        allowance.give_back(running.popleft()[0])
             while running:
                 yield await running[0][1]
-                account.add(-running.popleft()[0])
+                allowance.give_back(running.popleft()[0])
         finally:
             for size_bytes, future in running:
                 future.cancel()
-                account.add(-size_bytes)
+                allowance.give_back(size_bytes)
 
     async def _downloads(self, head: Head, offset: int) -> AsyncGenerator[_Download, None]:
         waiting = list(reversed(head.spans)) if offset < head.tiered_end else []

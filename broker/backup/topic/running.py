@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from broker.backup.archive import BackupError, Chain, Damaged
+from broker.backup.topic.allowance import Allowance
 from broker.backup.topic.choosing import SavedTopic, read_saved
 from broker.backup.topic.filling import Filler, Interrupted
 from broker.backup.topic.reading import ChainReader
@@ -62,6 +63,7 @@ class NodeRestore:
         self._restoration = restoration
         self._saved: SavedTopic | None = None
         self._loading = asyncio.Lock()
+        self._allowance = Allowance(context.requests.memory)
         self._waiting: deque[Partition] = deque()
         self._filling: set[GroupId] = set()
         self._workers = OneAtATime(context.spawn)
@@ -133,7 +135,7 @@ class NodeRestore:
         writer = partition.copy_writer()
         if writer is None:
             raise Interrupted
-        reader = ChainReader(self._context.requests, saved.chains.get(partition.index, Chain()))
+        reader = ChainReader(self._context.requests, saved.chains.get(partition.index, Chain()), self._allowance)
         filling = Filler(partition, writer, wanted, partial(self._hold_ms, partition))
         await filling.run(reader, saved.committed_in(partition.index))
 
