@@ -71,7 +71,8 @@ def handle(services: Services, request: Request, body: ShareFetchRequest, reply:
 class _PendingFetch:
     """`_due`: partitions to look at. `_waiting`: those that had nothing; each is due again when it wakes the request.
 
-    `_offered`: estimated bytes of each partition, while they are fewer than `_bytes_min` together. `_loading`: those that wait for a read.
+    `_offered`: estimated bytes of each partition, while they are fewer than `_bytes_min` together. `_loading`: those that wait for a read,
+    with its weight.
     """
 
     def __init__(self, share: ShareRequest, body: ShareFetchRequest, reply: Reply) -> None:
@@ -84,7 +85,7 @@ class _PendingFetch:
         self._offered: dict[GroupId, int] = {}
         self._due: OrderedDict[GroupId, None] = OrderedDict()
         self._waiting: dict[GroupId, tuple[PartitionQueues, Callable[[], None]]] = {}
-        self._loading: set[GroupId] = set()
+        self._loading: dict[GroupId, int] = {}
         self._deliveries: dict[GroupId, Delivery] = {}
         self._problems: dict[GroupId, Problem] = {}
         self._expired = body.max_wait_ms <= 0
@@ -97,11 +98,14 @@ class _PendingFetch:
         throttle_ms = 0
         if services.throttling.active:
             throttle_ms, demand.size_bytes = services.throttling.fetch_limits(request, demand.size_bytes)
-        if throttle_ms or not self._share.session.partitions:
+        session = self._share.session
+        if throttle_ms or not session.partitions:
             self.respond()
             return
         request.on_end = self._release
-        self._due.update(self._share.session.partitions)
+        self._due.update(session.partitions)
+        if session.unfinished is not None and session.unfinished in self._due:
+            self._due.move_to_end(session.unfinished, last=False)
         self._look()
 
     def _look(self) -> None:
@@ -113,7 +117,7 @@ class _PendingFetch:
             demand.size_bytes = min(demand.size_bytes, SHORT_BYTES)
         now_ns = share.request.route.now_ns
         end_ns = now_ns() + TURN_NS_MAX
-        while self._due and demand.records > 0 and len(self._loading) < READS_MAX:
+        while self._due and demand.records > 0 and self._may_read():
             partition_id = self._due.popitem(last=False)[0]
             try:
                 self._take(partition_id)
@@ -124,13 +128,16 @@ class _PendingFetch:
         if self._bytes_min and not self._due and (self._expired or self._problems or sum(self._offered.values()) >= self._bytes_min):
             self._bytes_min = 0
             self._due.update(dict.fromkeys(self._offered))
-        if self._due and not self._deliveries and len(self._loading) < READS_MAX:
+        if self._due and not self._deliveries and self._may_read():
             self._schedule()
         elif self._deliveries or self._problems or self._expired:
             self.respond()
             return
         if self._timer is None:
             self._timer = share.services.wheel.add(self._body.max_wait_ms, self._expire)
+
+    def _may_read(self) -> bool:
+        return sum(self._loading.values()) < READS_MAX
 
     def _take(self, partition_id: GroupId) -> None:
         share, session = self._share, self._share.session
@@ -144,11 +151,12 @@ class _PendingFetch:
         elif queue.open and (delivery := queue.take(self._demand)).acquired:
             self._deliveries[partition_id] = delivery
             session.holding[partition_id] = None
+            session.unfinished = partition_id if queue.is_inside_large_batch() else None
             if partition_id in session.partitions:  # the others come first next time
                 session.partitions[partition_id] = session.partitions.pop(partition_id)
             return
-        elif queue.loading:
-            self._loading.add(partition_id)
+        elif queue.reads:
+            self._loading[partition_id] = queue.reads
         wake = partial(self._wake, partition_id)
         self._waiting[partition_id] = queues, wake
         queues.waiters.add(wake)
@@ -164,7 +172,7 @@ class _PendingFetch:
         if not self._expired:
             self._due[partition_id] = None
             if partition_id in self._loading:  # use what was read before reading more
-                self._loading.remove(partition_id)
+                del self._loading[partition_id]
                 self._due.move_to_end(partition_id, last=False)
             self._schedule()
 

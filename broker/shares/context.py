@@ -11,6 +11,7 @@ from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
 from broker.partition.context import PartitionContext
 from broker.settings.groups import GroupSettings
+from broker.shares.large_reads import LargeReads
 from broker.shares.settings import ShareSettings
 from wal.troubles import Trouble, Troubles
 
@@ -53,6 +54,7 @@ class ShareContext:
         self.budget = budget
         self.windows = budget.account("share groups")
         self.cached: OrderedDict[Callable[[], None], None] = OrderedDict()
+        self.large_reads = LargeReads(node.clock)
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
         self.crowded = self.overfull = False

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from broker.partition.api import SLOW, Partition, ReadResult
+from broker.partition.api import SLOW, ReadResult
+from broker.partition.partition import Partition
 from broker.partition.runs import Run
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.cutting import OpenBatch
@@ -24,6 +25,8 @@ WINDOWS_BYTES = 32 << 20
 """When the windows of a node take more, each read is small. It still returns a whole batch, so at twice as much the oldest are dropped."""
 READS_MAX = 8
 """Reads that one fetch waits for. So many queues keep their windows in any case, or one could be dropped before it is used."""
+LARGE_BYTES = 2 * READ_BYTES_MAX
+"""Reads that may return a batch above this size take turns. A fetch waits for only one, and only one queue keeps its windows in any case."""
 
 
 def _expander(context: ShareContext) -> Callable[[int, Buffer], Buffer]:
@@ -65,7 +68,7 @@ class _Opening:
 
 
 class Loader:
-    """`loaded()` is called when a read has ended. `error`: of the last read, until it is reported."""
+    """`loaded()` is called when a read has ended. `error`: of the last read, until it is reported. `large`: it is busy with a large read."""
 
     def __init__(self, partition: Partition, context: ShareContext, loaded: Callable[[], None]) -> None:
         self._partition = partition
@@ -77,6 +80,7 @@ class Loader:
         self.new: Window | None = None
         self.old: list[Window] = []
         self.busy = False
+        self.large = False
         self.error = ErrorCode.NONE
 
     def find(self, offset: int) -> Window | None:
@@ -84,6 +88,10 @@ class Loader:
             if window is not None and window.covers(offset):
                 return window
         return None
+
+    def has_large_window(self, offset: int) -> bool:
+        window = self.find(offset)
+        return window is not None and len(window.data) > LARGE_BYTES
 
     def read_new(self, offset: int, read_committed: bool) -> None:
         self.new = None
@@ -114,7 +122,7 @@ class Loader:
 
         self.busy = True
         self._count(len(batch))
-        self._make_room()
+        self._make_room(READS_MAX)
         self._context.node.run_on_thread(job, done)
         return int(not self.busy)
 
@@ -131,15 +139,28 @@ class Loader:
             else:  # out of range: the records were deleted meanwhile, and the next attempt skips them
                 self._end(ErrorCode.NONE if result.error == ErrorCode.OFFSET_OUT_OF_RANGE else result.error)
 
-        size = READ_BYTES_MIN if self._lean() else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
-        self.busy = True
-        self._count(size)
-        self._make_room()
-        self._partition.read(offset, size, -1, read_committed, True, done)
+        def start() -> None:
+            wanted = READ_BYTES_MIN if self._lean() else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
+            self._count(wanted)
+            self._make_room(1 if self.large else READS_MAX)
+            self._partition.read(offset, wanted, -1, read_committed, True, done)
 
-    def _make_room(self) -> None:
+        self.busy = True
+        self.large = self._may_be_large(offset)
+        if self.large:
+            self._context.large_reads.add(self, start)  # until its turn, it stays in `cached`, and may lose its windows
+        else:
+            start()
+
+    def _may_be_large(self, offset: int) -> bool:
+        """Reads from a bucket take no turn, because they could keep it for long."""
+        partition = self._partition
+        allows_large_batches = partition.config.max_message_bytes > LARGE_BYTES
+        return allows_large_batches and offset >= partition.local_start_offset and partition.available_bytes(offset) > LARGE_BYTES
+
+    def _make_room(self, kept: int) -> None:
         context = self._context
-        while len(context.cached) > READS_MAX and context.windows.used_bytes > 2 * context.budget.part(WINDOWS_BYTES):
+        while len(context.cached) > kept and context.windows.used_bytes > 2 * context.budget.part(WINDOWS_BYTES):
             drop, _ = context.cached.popitem(last=False)
             drop()
 
@@ -177,7 +198,13 @@ class Loader:
     def _end(self, error: ErrorCode = ErrorCode.NONE) -> None:
         self.busy, self.error = False, error
         self._count()
+        self._end_turn()
         self._loaded()
+
+    def _end_turn(self) -> None:
+        if self.large:
+            self.large = False
+            self._context.large_reads.remove(self)
 
     def _count(self, reading_bytes: int = 0) -> None:
         size = reading_bytes + sum(window.size_bytes for window in (self.new, *self.old) if window is not None)
@@ -193,4 +220,5 @@ class Loader:
 
     def close(self) -> None:
         self._closed = True
+        self._end_turn()
         self.drop()

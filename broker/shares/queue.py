@@ -16,7 +16,7 @@ from broker.shares.delivery import Acquired, Delivery, Demand
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs, Position
 from broker.shares.ledger import Ledger
-from broker.shares.loading import Loader
+from broker.shares.loading import READS_MAX, Loader
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -73,8 +73,14 @@ class Queue:
             self._timer.pop(self._tick, None)
 
     @property
-    def loading(self) -> bool:
-        return self._loader.busy
+    def reads(self) -> int:
+        """How many of a fetch's READS_MAX it takes to wait for this queue. 0: it does not read now."""
+        return READS_MAX if self._loader.large else int(self._loader.busy)
+
+    def is_inside_large_batch(self) -> bool:
+        """Whether its next record is in a large batch in memory. That should be used up before it is dropped and read again."""
+        run = self.ledger.next_ready()
+        return run is not None and self._loader.has_large_window(run.first)
 
     def jobs(self) -> Jobs:
         ledger, waiting, totals = self.ledger, self.ledger.waiting, self.ledger.totals

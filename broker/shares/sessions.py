@@ -24,9 +24,10 @@ class Session:
     """`epoch`: that of the next request. `partitions`: in the order of their turns. `holding`: where the member may have locks.
 
     `prefetches`: its last fetch had the mode PREFETCH. `away_ms`: for how long its connection has been closed.
+    `unfinished`: the partition of its last records, if they came from a large batch that has more. The next fetch begins there.
     """
 
-    __slots__ = ("away_ms", "connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches")
+    __slots__ = ("away_ms", "connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches", "unfinished")
 
     def __init__(self, group: str, member: str, connection: ClientConnection) -> None:
         self.group = group
@@ -38,6 +39,7 @@ class Session:
         self.away_ms = 0
         self.partitions: dict[GroupId, None] = {}
         self.holding: dict[GroupId, None] = {}
+        self.unfinished: GroupId | None = None
 
 
 class Sessions:
