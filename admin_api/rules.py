@@ -90,7 +90,9 @@ class Rules:
         self._routes = [(compile_path(one.path)[0], one) for one in declared(routes)]
 
     def of(self, method: str, path: str) -> Rule:
+        """Newer versions of FastAPI answer HEAD with the route for GET. Its status and length would tell what the body hides."""
+        methods = {"HEAD", "GET"} if method == "HEAD" else {method}
         for pattern, route in self._routes:
-            if (method in route.methods or not route.methods) and pattern.match(path):
+            if (methods & route.methods or not route.methods) and pattern.match(path):
                 return route.rule or CHANGE
         return READ if method in READING else CHANGE

@@ -43,6 +43,7 @@ async def test_what_a_client_without_a_token_may_do(restricted, config, peer, ch
         assert (await client.post(CHANGE, json={"target_node_id": 2})).status_code == change
         for path in ("/admin/log", "/admin/%6Cog", "/admin/diagnostics"):
             assert (await client.get(path)).status_code == log, path
+            assert (await client.head(path)).status_code in ((200, 405) if log == 200 else (log,)), path  # newer versions of FastAPI serve it
         assert (await client.get("/admin/log%0A")).status_code in (log, 404)  # older versions of Starlette ignore the newline
         for path in ("/health", "/metrics", "/admin/log-level"):
             assert (await client.get(path)).status_code == 200

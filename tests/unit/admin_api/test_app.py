@@ -93,7 +93,8 @@ async def test_unknown_paths_and_methods_get_a_hint(client):
         "hint": "did you mean /admin/cluster/members?",
     }
     answer = await client.post("/health")
-    assert (answer.status_code, answer.json()["hint"]) == (405, "/health allows GET")
+    assert answer.status_code == 405
+    assert answer.json()["hint"] in ("/health allows GET", "/health allows GET, HEAD")  # newer versions of FastAPI add HEAD
 
 
 async def test_an_internal_error_shows_no_details(client):

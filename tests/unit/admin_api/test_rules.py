@@ -23,6 +23,14 @@ def test_every_route_declares_its_rule(name):
     assert [one.path for one in writing if one.rule.guarded is not Guarded.ALWAYS] == []
 
 
+@pytest.mark.parametrize("name", APPS)
+def test_head_has_the_rule_of_get(name):
+    routes = APPS[name]().routes
+    rules = Rules(routes)
+    paths = [one.path for one in declared(routes)]
+    assert [path for path in paths if rules.of("HEAD", path) != rules.of("GET", path)] == []
+
+
 def test_rules_are_found_as_the_router_finds_routes_and_a_forgotten_one_is_the_strictest():
     app, routes = FastAPI(), APIRouter(prefix="/a")
     routes.get("/log")(needs(LOGS)(lambda: 1))
