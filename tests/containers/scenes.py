@@ -80,6 +80,7 @@ def stopping_helm(folder, stack):
     assert pods[2].run(*hook) == ""
 
     assert pods[0].stop() == 0
+    wait_until("the leaders to miss pod 0", lambda: "orders" in pods[2].run("kraft-ctl", "partitions", "--problems"))
     assert "stopWaitSeconds has passed" in pods[2].run(*hook[:-1], "1")
     pods[2].set_names(PODS | {ready: [3]})
     assert pods[2].run(*hook) == ""
