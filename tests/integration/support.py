@@ -18,6 +18,8 @@ from chronik._kafka.protocol._generated import alter_partition_reassignments as 
 from chronik._kafka.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
+from wal.checkpoints.checkpoint import load_checkpoint
+from wal.filesystem import RealFileSystem
 
 QUIET = {"log_level": 0, "socket.timeout.ms": 2000, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 200}
 ADMIN = {**QUIET, "socket.timeout.ms": 30_000}
@@ -174,6 +176,22 @@ def produce(producer: Producer, topic: str, values: list[bytes], partition: int 
         producer.produce(topic, value, partition=partition, on_delivery=delivered)
     assert producer.flush(seconds) == 0 and not errors, f"not acknowledged: {errors[:3]}"
     return offsets
+
+
+def terminate_with_checkpoint(node: NodeProcess, topic: str, end: int, stops_max: int = 5) -> None:
+    """Stop `node` so that a checkpoint names segments with all records of `topic` below the offset `end`, for a test that damages them.
+
+    A stop during a flush writes no checkpoint. The next start would write those segments again from the journal, and find no damage.
+    """
+    for _ in range(stops_max):
+        assert node.terminate() == 0, node.log_tail()
+        checkpoint = load_checkpoint(RealFileSystem(), str(node.directory / "data")).checkpoint
+        assert checkpoint is not None
+        if any(group.topic == topic and group.written_offset >= end for group in checkpoint.groups):
+            return
+        node.start()
+        node.wait_ready()
+    raise AssertionError(f"none of {stops_max} stops wrote a checkpoint with {topic} up to offset {end}")
 
 
 def disk_bytes(node: NodeProcess, topic: str) -> int:

@@ -13,7 +13,7 @@ import pytest
 
 from tests.fuzz.frames import HTTP_GET, TLS_HELLO, framed, good_records, produce_frame
 from tests.fuzz.run import fuzz
-from tests.integration.support import consume, make_topic, produce, producer_of
+from tests.integration.support import consume, make_topic, produce, producer_of, terminate_with_checkpoint
 from tests.processes import ProcessCluster, wait_until
 
 CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, UNSUPPORTED_VERSION, INVALID_RECORD = 2, 10, 35, 87
@@ -105,7 +105,7 @@ def test_a_replica_with_a_damaged_segment_does_not_serve_it(tmp_path: Path) -> N
         topic = make_topic(cluster, "damage")
         leader = cluster.nodes[cluster.wait_leader(topic)]
         produce(producer_of(cluster), topic, values)
-        assert leader.terminate() == 0, leader.log_tail()
+        terminate_with_checkpoint(leader, topic, len(values))
         segment = min((leader.directory / "data" / "wal" / topic).glob("wal_0_*.log"))
         content = bytearray(segment.read_bytes())
         position = content.index(b"%06dvvv" % 20) + 100

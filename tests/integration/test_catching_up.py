@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.integration.support import ADMIN, QUIET, lead_again, produce, producer_of, wait_known
+from tests.integration.support import ADMIN, QUIET, lead_again, produce, producer_of, terminate_with_checkpoint, wait_known
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 from tests.wire import Wire
 
@@ -98,7 +98,7 @@ def test_it_knows_all_producers_although_their_records_are_deleted(cluster: Proc
     transactional.begin_transaction()
     end = produce(transactional, TOPIC, [b"open"])[-1] + 1
     if damaged:
-        node.terminate()  # it writes a checkpoint, which names all files
+        terminate_with_checkpoint(node, TOPIC, end)
     else:
         node.kill()
     write_until_deleted(cluster, end)

@@ -13,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.metadata.operations.operations import UnregisterBroker
 from tests.integration.nodes import exit_of, leader_of_metadata, partition, submit
-from tests.integration.support import lead_again
+from tests.integration.support import lead_again, terminate_with_checkpoint
 from tests.processes import ProcessCluster, wait_until
 
 VALUE = b"v" * 1000
@@ -100,7 +100,7 @@ def test_a_damaged_replica_is_replaced_from_its_peers(tmp_path: Path) -> None:
         admin.create_topics([NewTopic("bits", 1, replica_assignment=[[3, 1, 2]])])["bits"].result(30)
         produce(cluster.bootstrap, "bits", 0, 4000)
         sick = cluster.nodes[3]
-        sick.terminate()
+        terminate_with_checkpoint(sick, "bits", 4000)
         segment = min((sick.directory / "data" / "wal" / "bits").glob("wal_0_*.log"))
         content = bytearray(segment.read_bytes())
         content[len(content) // 2] ^= 0x10
