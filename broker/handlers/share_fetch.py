@@ -104,8 +104,9 @@ class _PendingFetch:
             return
         request.on_end = self._release
         self._due.update(session.partitions)
-        if session.unfinished is not None and session.unfinished in self._due:
-            self._due.move_to_end(session.unfinished, last=False)
+        first = session.take_first(self._share.shares.context.clock.now_ms())
+        if first is not None and first in self._due:
+            self._due.move_to_end(first, last=False)
         self._look()
 
     def _look(self) -> None:

@@ -135,7 +135,7 @@ class Loader:
             if result.size and not self._closed:
                 then(Window(offset, result))
             elif result.error is SLOW:
-                self._context.clock.call_later(100, self._end)
+                self._end_after(100)
             else:  # out of range: the records were deleted meanwhile, and the next attempt skips them
                 self._end(ErrorCode.NONE if result.error == ErrorCode.OFFSET_OUT_OF_RANGE else result.error)
 
@@ -189,7 +189,7 @@ class Loader:
             return
         if search.postponed:
             if not window.runs:
-                self._context.clock.call_later(500, self._end)
+                self._end_after(500)
                 return
             window.cut(window.runs[-1].stop)
         self.new = None if self._closed else window
@@ -200,6 +200,11 @@ class Loader:
         self._count()
         self._end_turn()
         self._loaded()
+
+    def _end_after(self, pause_ms: int) -> None:
+        """Delay the next attempt. Other queues may read meanwhile."""
+        self._end_turn()
+        self._context.clock.call_later(pause_ms, self._end)
 
     def _end_turn(self) -> None:
         if self.large:

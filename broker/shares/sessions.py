@@ -18,16 +18,18 @@ RECONNECT_MS = 1_000
 """A worker that prefetches keeps its locks for this long after its connection has ended."""
 PARTITIONS_MAX = 100_000
 """In all sessions of a node."""
+IN_TURN_EVERY_MS = 1_000
+"""So often a fetch keeps the order of the partitions, although a large batch is unfinished. Otherwise the others would wait for all its records."""
 
 
 class Session:
     """`epoch`: that of the next request. `partitions`: in the order of their turns. `holding`: where the member may have locks.
 
     `prefetches`: its last fetch had the mode PREFETCH. `away_ms`: for how long its connection has been closed.
-    `unfinished`: the partition of its last records, if they came from a large batch that has more. The next fetch begins there.
+    `unfinished`: the partition of its last records, if they came from a large batch that has more.
     """
 
-    __slots__ = ("away_ms", "connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches", "unfinished")
+    __slots__ = ("_in_turn_at_ms", "away_ms", "connection", "ended", "epoch", "group", "holding", "member", "partitions", "prefetches", "unfinished")
 
     def __init__(self, group: str, member: str, connection: ClientConnection) -> None:
         self.group = group
@@ -40,6 +42,14 @@ class Session:
         self.partitions: dict[GroupId, None] = {}
         self.holding: dict[GroupId, None] = {}
         self.unfinished: GroupId | None = None
+        self._in_turn_at_ms = 0
+
+    def take_first(self, now_ms: int) -> GroupId | None:
+        """Return the partition where a new fetch begins out of turn, if there is one."""
+        if now_ms < self._in_turn_at_ms:
+            return self.unfinished
+        self._in_turn_at_ms = now_ms + IN_TURN_EVERY_MS
+        return None
 
 
 class Sessions:

@@ -9,12 +9,15 @@ import pytest
 from broker.partition.partition import Partition
 from broker.shares import loading
 from broker.shares.large_reads import LargeReads
+from broker.shares.sessions import IN_TURN_EVERY_MS
+from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.unit.shares.bench import Bench
 
 BATCH_BYTES = 50_000
 RECORDS = 10
 PARTITIONS = 12
 EXACT = 1
+GZIP = 1
 
 
 @pytest.fixture
@@ -62,6 +65,33 @@ def test_small_fetches_use_a_batch_up_before_they_read_the_next(bench, monkeypat
     monkeypatch.setattr(Partition, "read", counted)
     assert len(drain([bench.join()])) == PARTITIONS * RECORDS
     assert reads["jobs"] == PARTITIONS
+
+
+def test_a_slow_member_serves_its_other_partitions_before_a_large_batch_is_used_up(bench):
+    member = bench.join()
+    served = Counter()
+    for _ in range(RECORDS):
+        member.fetch(partitions=(0, 1), max_records=1, share_acquire_mode=EXACT, max_wait_ms=100)
+        served.update(part.partition_index for part in member.parts if part.acquired_records)
+        bench.wait(IN_TURN_EVERY_MS // 2)
+    assert served[0] >= 2
+    assert served[1] >= 2
+
+
+def test_a_search_that_must_wait_gives_up_its_turn(bench, monkeypatch):
+    refused = []
+
+    def refuse(codec, records):
+        refused.append(codec)
+        raise KafkaError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, "no decompression now")
+
+    first, second = bench.join("a"), bench.join("b")
+    assert len(first.fetch(max_wait_ms=100)) == RECORDS
+    bench.produce(1, value=Random(0).randbytes(BATCH_BYTES), codec=GZIP)
+    monkeypatch.setattr(loading, "_expander", lambda context: refuse)
+    assert not first.fetch(max_wait_ms=20)
+    assert refused
+    assert len(second.fetch(partitions=(1,), max_wait_ms=100)) == RECORDS
 
 
 @pytest.mark.parametrize("seed", range(20))
