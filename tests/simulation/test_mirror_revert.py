@@ -191,6 +191,7 @@ def test_a_new_leader_with_old_metadata_refuses_writes(moved, monkeypatch):
     moved.check()
 
 
+@pytest.mark.interpreted("passes a stand-in for TransactionGate")
 def test_a_transaction_that_is_open_at_the_closing_can_end(moved):
     moved = moved()
 
