@@ -101,13 +101,13 @@ class MetadataHandler:
         return None
 
     async def _wait_and_answer(self, request: Request, body: MetadataRequest, silent: Sequence[GroupId], key: CacheKey) -> None:
-        """Wait for the first leaders of `silent`, and for other long responses. Equal requests share a response that began after they arrived."""
+        """Wait for the leaders of `silent`, and for other long responses. Equal requests share a response that began after they arrived."""
         responses, rights = self._services.long_responses, key[3]
 
         def steps() -> Steps[bytes]:
             return self._respond(request, body, rights, {} if rights is None else self._denied(rights, body, self._to_create(request, body)))
 
-        await wait_for_news(self._services.broker, silent)
+        await wait_for_news(self._services.broker, silent, partial(self._chosen, request.api_version, body))
         if silent:
             await wait_if_full(request)
             if respond_if_short(request, steps()):

@@ -32,12 +32,13 @@ class LeaderTable:
     Invariant: the term of a group never decreases.
     """
 
-    __slots__ = ("_ended", "_gone", "_groups", "_listeners", "_node_id", "_reported", "_silent", "_unanswered", "version")
+    __slots__ = ("_changing", "_ended", "_gone", "_groups", "_listeners", "_node_id", "_reported", "_silent", "_unanswered", "version")
 
     def __init__(self, node_id: int) -> None:
         """`node_id`: this node."""
         self._node_id = node_id
         self._groups: dict[GroupId, _Leadership] = {}
+        self._changing: set[GroupId] = set()  # groups whose leader has stepped down or was displaced, until its successor is known
         self._gone: dict[GroupId, int] = {}  # last leader of groups whose leader is unreachable or silent
         self._silent: dict[int, list[GroupId]] = {}  # node that is connected but silent -> groups that it led
         self._unanswered: dict[int, list[GroupId]] = {}  # the same for nodes that are not silent, but do not respond to us
@@ -69,6 +70,14 @@ class LeaderTable:
         known = self._groups.get(group, _UNKNOWN)
         return known.leader != NO_LEADER or bool(known.isr) or group in self._gone
 
+    def expects_leader(self, group: GroupId) -> bool:
+        """Whether a leader is likely to be known in a moment: the first one, or the successor of one that hands over."""
+        return group in self._changing or not self.had_leader(group)
+
+    def stop_expecting(self, group: GroupId) -> None:
+        """The change of leader takes too long to wait for."""
+        self._changing.discard(group)
+
     def add_listener(self, listener: Callable[[GroupId], None]) -> None:
         """Call `listener(group)` after each change."""
         self._listeners.append(listener)
@@ -80,6 +89,8 @@ class LeaderTable:
         if term < known.term:
             return False
         if leader == NO_LEADER:
+            if term > known.term and known.leader != NO_LEADER:
+                self._changing.add(group)
             if known.leader == self._node_id:  # we stepped down: the term no longer has a leader
                 return self._put(group, _Leadership(term, NO_LEADER, known.isr))
             # Our replica lost contact with its leader. In the same term the leader's own reports still count.
@@ -95,6 +106,7 @@ class LeaderTable:
             if self._gone.get(news.group) == source and known.term <= news.term:
                 del self._gone[news.group]  # it must not be restored
             if known.leader == source and known.term <= news.term:
+                self._changing.add(news.group)
                 self._put(news.group, known._replace(leader=NO_LEADER))
         elif news.term >= known.term:
             self._learn(news.group, known, news.term, source, tuple(news.isr))
@@ -160,6 +172,7 @@ class LeaderTable:
 
     def remove(self, group: GroupId) -> None:
         """Forget a group whose topic was deleted."""
+        self._changing.discard(group)
         self._gone.pop(group, None)
         if self._groups.pop(group, None) is not None:
             self._changed(group)
@@ -168,6 +181,8 @@ class LeaderTable:
         if self._groups.get(group) == new:
             return False
         self._gone.pop(group, None)
+        if new.leader != NO_LEADER:
+            self._changing.discard(group)
         self._groups[group] = new
         self._changed(group)
         return True

@@ -67,7 +67,7 @@ class Administration(Protocol):
 
 
 class Leaders(Protocol):
-    """What handlers read of `broker.metadata.leaders.LeaderTable`."""
+    """What handlers use of `broker.metadata.leaders.LeaderTable`."""
 
     version: int
 
@@ -77,7 +77,9 @@ class Leaders(Protocol):
 
     def isr_of(self, group: GroupId) -> Sequence[int]: ...
 
-    def had_leader(self, group: GroupId) -> bool: ...
+    def expects_leader(self, group: GroupId) -> bool: ...
+
+    def stop_expecting(self, group: GroupId) -> None: ...
 
     def led_by(self, node: int) -> Mapping[GroupId, int]: ...
 

@@ -227,6 +227,7 @@ def _end_of(consumer: Consumer, place: TopicPartition) -> int:
     found: list[int] = []
 
     def known() -> bool:
+        consumer.list_topics(place.topic, 10)  # librdkafka would keep metadata without a leader
         found[:] = consumer.get_watermark_offsets(place, timeout=10)  # raises while the partition has no leader
         return True
 

@@ -140,6 +140,8 @@ def no_transaction_hangs(cluster: ProcessCluster, topic: str, partitions: int) -
     stable = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "b", "isolation.level": "read_committed"})
 
     def reached() -> bool:
+        for client in (plain, stable):
+            client.list_topics(topic, 5)  # librdkafka would keep metadata without a leader
         places = [TopicPartition(topic, partition) for partition in range(partitions)]
         return all(plain.get_watermark_offsets(p, 5)[1] == stable.get_watermark_offsets(p, 5)[1] for p in places)
 

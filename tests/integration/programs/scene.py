@@ -369,6 +369,8 @@ def wait_no_open_transaction(scene: Scene, topic: str, partitions: int) -> None:
     ]
 
     def reached() -> bool:
+        for client in clients:
+            client.list_topics(topic, 5)  # librdkafka would keep metadata without a leader (docs/getting-started/clients.md)
         places = [TopicPartition(topic, partition) for partition in range(partitions)]
         return all(len({client.get_watermark_offsets(place, 5)[1] for client in clients}) == 1 for place in places)
 

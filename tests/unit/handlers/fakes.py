@@ -202,8 +202,11 @@ class FakeLeaders:
     def led_by(self, node: int) -> dict[GroupId, int]:
         return {group: term for group, (leader, term) in self.known.items() if leader == node}
 
-    def had_leader(self, group: GroupId) -> bool:
-        return group not in self.silent
+    def expects_leader(self, group: GroupId) -> bool:
+        return group in self.silent
+
+    def stop_expecting(self, group: GroupId) -> None:
+        pass
 
     def leader_of(self, group: GroupId) -> tuple[int, int]:
         return self.known.get(group, (-1, -1))

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from broker.metadata.image import BrokerImage
+from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.operations import NewTopic
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -188,6 +189,45 @@ async def test_waits_briefly_for_leaders_that_are_not_known_yet(world: World, na
     topics = decode_answer(answers[0], correlation, MetadataResponse, 9).topics
     found = next(one for one in topics if one.name == "new").partitions[0]
     assert (found.leader_id, found.error_code) == ((2, 0) if heard_after_ms < NEWS_WAIT_MS_MAX else (-1, ErrorCode.LEADER_NOT_AVAILABLE))
+
+
+async def leaders_after(world, changes):
+    """Ask for the leaders of `events` while `changes` happen, by their time in ms. Returns the leaders, and the time of the response."""
+    client = world.client()
+    correlation = client.send(3, 9, ask("events").encode(9))
+    for waited in range(0, 2 * NEWS_WAIT_MS_MAX, 10):
+        for change in changes.get(waited, ()):
+            world.broker.leaders.set(*change)
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        if answers := client.answers():
+            (topic,) = decode_answer(answers[0], correlation, MetadataResponse, 9).topics
+            return [partition.leader_id for partition in topic.partitions], waited
+        world.clock.advance(10)
+    raise AssertionError("no response")
+
+
+@pytest.fixture
+def handing_over(world):
+    """The groups of `events`, led by node 1. The first has begun to change its leader."""
+    world.broker.leaders = LeaderTable(1)
+    groups = [partition.group_id for partition in world.broker.image.topics["events"].partitions]
+    for group in groups:
+        world.broker.leaders.set(group, 1, 1, (1, 2))
+    world.broker.leaders.set(groups[0], 2, -1)
+    return groups
+
+
+async def test_a_handover_is_not_shown_as_a_missing_leader(world, handing_over):
+    first, second, _ = handing_over
+    leaders, _ = await leaders_after(world, {20: [(first, 2, 2), (second, 2, -1)], 60: [(second, 2, 2)]})
+    assert leaders == [2, 2, 1]
+
+
+async def test_a_handover_that_does_not_end_is_waited_for_only_once(world, handing_over):
+    leaders, waited = await leaders_after(world, {})
+    assert leaders == [-1, 1, 1] and NEWS_WAIT_MS_MAX <= waited <= NEWS_WAIT_MS_MAX + 20
+    assert await leaders_after(world, {}) == ([-1, 1, 1], 0)
 
 
 def test_cached_responses_are_dropped_when_image_or_leaders_change(world: World) -> None:

@@ -193,3 +193,24 @@ def test_a_restarted_node_does_not_lead_groups_that_a_report_has_ended() -> None
     table.report(1, {})
     table.node_responds(1)
     assert table.leader_of(G) == (-1, 3)
+
+
+def test_a_successor_is_expected_only_for_a_leader_that_hands_over() -> None:
+    def led() -> LeaderTable:
+        table = LeaderTable(9)
+        assert table.expects_leader(G), "the first one"
+        table.observe(1, LeaderNews(G, 3, 1, (1, 2)))
+        assert not table.expects_leader(G)
+        return table
+
+    follower, bystander, bereft = led(), led(), led()
+    follower.set(G, 4, -1)
+    bystander.observe(1, LeaderNews(G, 3, -1, ()))
+    bereft.node_gone(1)
+    bereft.set(G, 4, -1)
+    assert [table.expects_leader(G) for table in (follower, bystander, bereft)] == [True, True, False]
+
+    follower.set(G, 4, 2)
+    follower.node_gone(2)
+    bystander.stop_expecting(G)
+    assert not follower.expects_leader(G) and not bystander.expects_leader(G)
