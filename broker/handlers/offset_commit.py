@@ -137,5 +137,5 @@ API = Api(
     on_error=on_error,
     steady=True,
     pipelined=True,
-    splits=[Split(PARTITIONS, PARTITIONS)],
+    splits=[Split(PARTITIONS, PARTITIONS, elements=100)],
 )

@@ -138,5 +138,5 @@ API = Api(
     handler=replying(handle),
     on_error=on_error,
     steady=True,
-    splits=[Split(PARTITIONS, PARTITIONS)],
+    splits=[Split(PARTITIONS, PARTITIONS, elements=100)],
 )

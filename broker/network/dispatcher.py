@@ -152,7 +152,7 @@ class Dispatcher:
         stats = request.route.stats
         stats.loop_ns += elapsed_ns
         stats.loop_ns_max = max(stats.loop_ns_max, elapsed_ns)
-        request.connection.used(elapsed_ns, self._now_ns(), True)  # steady requests have a coroutine only if they are large
+        request.connection.used(elapsed_ns, self._now_ns(), request.route.administrative_steps)
         if elapsed_ns > BUSY_NS:
             self._was_busy(request, elapsed_ns)
 

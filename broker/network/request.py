@@ -106,6 +106,8 @@ class Route:
     now_ns: Callable[[], int] = time.perf_counter_ns
     fail: Callable[[Request, Exception], None] = _unregistered
     administrative: bool = True
+    administrative_steps: bool = True
+    """Whether the steps of a handler's coroutine count as administrative work, and its parts wait in that queue."""
 
     def __post_init__(self) -> None:
         if self.advertised[0] < 0:

@@ -41,6 +41,7 @@ def route_of(api: Api[Any], services: Services) -> Route:
         advertised=api.advertised or api.versions,
         pipelined=api.pipelined,
         administrative=not api.steady,
+        administrative_steps=not (api.steady and api.splits),  # a consumer of many partitions sends large commits all the time
         request_bytes_max=api.request_bytes_max or (SPLIT_BYTES_MAX if api.splits else REQUEST_BYTES_MAX),
         error_body=api.error_body,
     )

@@ -42,7 +42,7 @@ async def gathered(work: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
 async def turn_of(request: Request) -> None:
     """Wait until the connection is the next. One part of all large requests begins in a turn of the event loop."""
     turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    share = request.connection.administrative
+    share = request.connection.administrative if request.route.administrative_steps else request.connection.steady
 
     def begin() -> None:
         if not turn.done():

@@ -36,7 +36,9 @@ from chronik._kafka.protocol._generated import (
     list_groups,
     list_offsets,
     metadata,
+    offset_commit,
     offset_fetch,
+    txn_offset_commit,
 )
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.protocol.errors import ProtocolError
@@ -128,6 +130,34 @@ async def test_other_requests_are_handled_while_a_large_one_is_in_progress() -> 
     assert [one.error_code for one in response.topics[0].partitions[:11]] == [0] * 10 + [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     assert len(found) == 2 or len(await answers(large, 1)) == 1  # later requests of the connection got their responses afterwards
     assert world.services.budget.used_bytes < LARGE_BYTES
+
+
+def offset_commit_of(count):
+    partitions = [offset_commit.OffsetCommitRequestPartition(partition_index=index, committed_metadata="") for index in range(count)]
+    topics = [offset_commit.OffsetCommitRequestTopic(name="t0", partitions=partitions)]
+    return offset_commit.OffsetCommitRequest(group_id="g", topics=topics), offset_commit.OffsetCommitResponse, 6
+
+
+def txn_offset_commit_of(count):
+    partitions = [txn_offset_commit.TxnOffsetCommitRequestPartition(partition_index=index, committed_metadata="") for index in range(count)]
+    topics = [txn_offset_commit.TxnOffsetCommitRequestTopic(name="t0", partitions=partitions)]
+    return txn_offset_commit.TxnOffsetCommitRequest(transactional_id="w", group_id="g", topics=topics), txn_offset_commit.TxnOffsetCommitResponse, 2
+
+
+@pytest.mark.parametrize("count", [120, 400, 1_000])
+@pytest.mark.parametrize("commit_of", [offset_commit_of, txn_offset_commit_of])
+async def test_a_commit_of_many_partitions_does_not_wait_while_administrative_requests_rest(commit_of, count):
+    world = World()
+    resting = world.listener.administrative_turns
+    resting.rest_factor = 3
+    resting.charge(world.client().connection.administrative, 10_000_000, 10_000_000)  # the clock stands still, so the rest never ends
+    client = world.client()
+    request, response_type, version = commit_of(count)
+    sent = client.send(request.api_key, version, request.encode(version))
+    (answer,) = await answers(client, 1)
+    (topic,) = decode_answer(answer, sent, response_type, version).topics
+    assert [one.partition_index for one in topic.partitions] == list(range(count))
+    assert resting.full
 
 
 async def test_an_error_of_a_part_is_returned_for_that_part() -> None:
