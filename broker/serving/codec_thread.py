@@ -15,6 +15,8 @@ from chronik._kafka.protocol.message import Message, Structure
 
 INLINE_BYTES = 8 * 1024
 """Requests and responses up to this size are decoded on the event loop, which takes about a millisecond. A thread would take longer to begin."""
+URGENT_BYTES = 64 * 1024
+"""Up to this size, a commit does not wait while the thread rests. That is about 3,500 partitions."""
 DECODED_FACTOR, DECODED_BYTES_MAX = 50, 100 * 1024 * 1024
 DECODING_NS_PER_BYTE = 200
 THREAD_REST_FACTOR = 9
@@ -42,6 +44,9 @@ class CodecThread:
         """
         if request.size <= INLINE_BYTES:
             return work(request, *arguments)
+        is_urgent = request.size <= URGENT_BYTES and not request.route.administrative_steps
+        if is_urgent:
+            return await self.compute(request, request.size, work, request, *arguments)
         share = request.connection.administrative
         async with self._beginning.hold(share.turns.start_of(share) + DECODING_NS_PER_BYTE * request.size):
             if request.done:
@@ -69,7 +74,8 @@ class CodecThread:
                 end_ns = request.route.now_ns()
                 share = request.connection.administrative
                 share.turns.charge(share, end_ns - start_ns, end_ns)
-                self._rest_until_ns = end_ns + min(share.turns.lengthened(THREAD_REST_FACTOR * (end_ns - start_ns)), REST_NS_MAX)
+                rest_ns = min(share.turns.lengthened(THREAD_REST_FACTOR * (end_ns - start_ns)), REST_NS_MAX)
+                self._rest_until_ns = max(self._rest_until_ns, end_ns + rest_ns)
 
 
 async def _to_its_end(running: asyncio.Future[Result]) -> Result:

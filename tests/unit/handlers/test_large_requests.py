@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from broker.handlers.describe_topic_partitions import TOPICS_MAX
 from broker.metadata.image import BrokerImage
 from broker.node.apis import SERVED_APIS
+from broker.serving import codec_thread
 from broker.serving.api import ANY_SIZE, ELEMENTS
 from broker.serving.codec_thread import INLINE_BYTES
 from broker.serving.large_requests import (
@@ -158,6 +159,20 @@ async def test_a_commit_of_many_partitions_does_not_wait_while_administrative_re
     (topic,) = decode_answer(answer, sent, response_type, version).topics
     assert [one.partition_index for one in topic.partitions] == list(range(count))
     assert resting.full
+
+
+@pytest.mark.parametrize("commit_of", [offset_commit_of, txn_offset_commit_of])
+async def test_a_commit_of_many_partitions_does_not_wait_while_the_thread_rests(commit_of, monkeypatch):
+    an_hour_ns = 3_600 * 10**9
+    monkeypatch.setattr(codec_thread, "THREAD_REST_FACTOR", an_hour_ns)
+    monkeypatch.setattr(codec_thread, "REST_NS_MAX", an_hour_ns)
+    client = World().client()
+    request, response_type, version = commit_of(3_000)
+    for _ in range(2):
+        sent = client.send(request.api_key, version, request.encode(version))
+        (answer,) = await answers(client, 1)
+        (topic,) = decode_answer(answer, sent, response_type, version).topics
+        assert len(topic.partitions) == 3_000
 
 
 async def test_an_error_of_a_part_is_returned_for_that_part() -> None:
