@@ -24,8 +24,8 @@ from benchmarks.browser import chromium, find_chromium
 from benchmarks.processes import Children
 from benchmarks.systems.base import StartError
 from benchmarks.systems.chronik import Chronik
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 
 TOPIC_PARTITIONS = 100
 VIEWS = ["", "topics", "groups", "groups/g0", "schemas", "mirrors", "raft", "raft/t0/0", "requests"]

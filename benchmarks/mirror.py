@@ -26,10 +26,10 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, wait_until
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import COLLECTOR, HEAP, Kafka
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.offsets import LATEST, list_offsets
 from cli.ctl.admin import Admin
 
 TOPIC, PARTITIONS = "records", 6

@@ -21,8 +21,8 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, System
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 
 TOPIC = "jobs"
 PROGRAM = Path(__file__).parent / "QueueConsumers.java"

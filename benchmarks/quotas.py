@@ -21,8 +21,8 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
-from chronik._kafka.client import quotas
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import quotas
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.security.quotas import CLIENT_ID, FETCH, PRODUCE
 
 QUOTA_BYTES = 500_000

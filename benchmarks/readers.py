@@ -25,8 +25,8 @@ from benchmarks.context import kcat
 from benchmarks.processes import Children
 from benchmarks.systems.base import START_TIMEOUT_SECONDS, StartError
 from benchmarks.systems.chronik import Chronik
-from chronik._kafka.client.connection import Connection
-from chronik._kafka.client.login import Access
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 
 HOST, TOPIC, PARTITIONS = "127.0.0.1", "records", 2

@@ -21,8 +21,8 @@ from benchmarks.ports import free_ports
 from benchmarks.processes import Children
 from benchmarks.systems.base import StartError
 from benchmarks.systems.chronik import Chronik
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 
 TYPES = {"id": "long", "customer": "string", "city": "string", "total": "double", "paid": "boolean", "note": ["null", "string"]}
 FIELDS = [*({"name": name, "type": kind} for name, kind in TYPES.items()), {"name": "items", "type": {"type": "array", "items": "string"}}]

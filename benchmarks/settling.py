@@ -28,11 +28,11 @@ from benchmarks.quotas import ONE_NODE
 from benchmarks.systems.base import System
 from benchmarks.systems.chronik import Chronik
 from benchmarks.systems.kafka import Kafka
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.errors import check
-from chronik._kafka.client.offsets import LATEST, list_offsets
 from chronik._kafka.protocol._generated.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse
 from chronik._kafka.protocol.message import Message

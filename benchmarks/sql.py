@@ -28,7 +28,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 import chronik
 import chronik._sql.engine
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import check
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from chronik._kafka.records.builder import build_batch

@@ -90,7 +90,7 @@ def _warn(settings: Settings) -> None:
 
 
 def _path(typed: Path, flag: str) -> Path:
-    from chronik._kafka.client.values.path import read_path
+    from chronik._values.path import read_path
     from cli.config import ConfigError
 
     try:

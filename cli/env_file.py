@@ -13,8 +13,8 @@ from collections import ChainMap
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from pathlib import Path
 
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.text import bare, read_text_file
+from chronik._values.path import read_path
+from chronik._values.text import bare, read_text_file
 from cli.config import ConfigError
 
 FLAG = "--env-file"

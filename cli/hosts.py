@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from broker.io.container import this_container
 from chronik._base.address import is_loopback, is_wildcard, join_address
-from chronik._kafka.client.values.address import read_address
+from chronik._values.address import read_address
 from cli.config import ConfigError
 
 LOOPBACK = "127.0.0.1"

@@ -16,7 +16,7 @@ from broker.config import NodeConfig
 from broker.io import allocator
 from broker.metadata.joining.bootstrap import ClusterInfo
 from chronik._base.errors import DataDirectoryError
-from chronik._kafka.client.values.moment import future_warning, read_moment_ms
+from chronik._values.moment import future_warning, read_moment_ms
 from cli import file_modes
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError

@@ -15,8 +15,8 @@ from broker.node.parts.refused import Refused
 from broker.security.acls import CLUSTER_NAME, OPERATIONS
 from broker.security.caller import Caller
 from chronik import _processes as processes
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.security.acls import Operation, Resource
 from wal.troubles import Trouble
 

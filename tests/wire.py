@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated import describe_producers, fetch, list_offsets, metadata
 from cli.testing.kafka_client import CLIENT_ID
 

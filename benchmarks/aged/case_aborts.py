@@ -7,7 +7,7 @@ from pathlib import Path
 
 from benchmarks.aged.case import Row
 from benchmarks.aged.history import AT_ONCE, LIVE, TOPIC, compact, compare, expect_success, produce, record
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,

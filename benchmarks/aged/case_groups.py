@@ -10,7 +10,7 @@ from pathlib import Path
 from benchmarks.aged.case import Row
 from benchmarks.aged.history import AT_ONCE, LIVE, TIMEOUT_S, TOPIC, compare, connect, expect_success
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest, ListGroupsResponse
 from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from benchmarks.aged.case import Row
 from benchmarks.aged.history import AT_ONCE, TIMEOUT_S, TOPIC, compact, compare, produce, record
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated.describe_producers import DescribeProducersRequest, DescribeProducersResponse, TopicRequest
 from chronik._kafka.records.builder import build_batch
 from chronik.testing import Cluster

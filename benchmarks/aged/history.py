@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 
 from benchmarks.aged.case import Row
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,

@@ -18,8 +18,8 @@ from chronik._celery.provisioning import ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
-from chronik._kafka.client.share_consumer import ShareConsumer
-from chronik._kafka.client.share_holdings import Job
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
 
@@ -135,7 +135,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         if inbox is None:
             self._subscribe()
         else:
-            inbox.listen(link.bell.set)
+            inbox.listen(link.wakeup.set)
         return tag
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
@@ -148,7 +148,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         if subscription.inbox is None:
             self._subscribe()
             return
-        subscription.inbox.stop_listening(link.bell.set)
+        subscription.inbox.stop_listening(link.wakeup.set)
         if not subscription.inbox.has_listeners:
             link.inboxes.delete(link.settings, subscription.queue)
 
@@ -202,10 +202,10 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         end_s = time.monotonic() + GET_S
         job = consumer.take()
         while job is None and time.monotonic() < end_s:
-            link.bell.wait(max(end_s - time.monotonic(), 0))
+            link.wakeup.wait(max(end_s - time.monotonic(), 0))
             job = consumer.take()
         consumer.limit(0)
-        link.bell.set()  # the other consumers of this connection may have missed it
+        link.wakeup.set()  # the other consumers of this connection may have missed it
         return None if job is None else self._from_job(consumer, job, queue, no_ack)
 
     # Messages
@@ -223,12 +223,12 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
     def _from_inbox(self, inbox: Inbox, queue: str, no_ack: bool) -> Message:
         record = inbox.waiting.popleft()
         message = self._message(record, queue, is_redelivered=False)
-        bell = self.link.bell
+        wakeup = self.link.wakeup
 
         def settle(verdict: Verdict) -> None:
             if verdict == Verdict.RELEASE:
                 inbox.waiting.appendleft(record)
-                bell.set()
+                wakeup.set()
 
         if not no_ack:
             self._unsettled[message.delivery_tag] = settle

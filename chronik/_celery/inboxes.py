@@ -14,10 +14,11 @@ from chronik._celery import log
 from chronik._celery.provisioning import ensure_topic
 from chronik._celery.routing import DIRECT, Binding, read_address
 from chronik._celery.settings import Names, Settings
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.reader import Fetcher
 from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary
-from chronik._kafka.client.offsets import LATEST, Place, list_offsets
+from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
@@ -40,7 +41,7 @@ class Inbox:
         self._name = name
         self._settings = settings
         self._bindings: frozenset[Binding] = frozenset()
-        self._offsets: dict[Place, int] = {}
+        self._offsets: dict[TopicPartition, int] = {}
         self._listeners: list[Callable[[], None]] = []
         self._is_reading = False
         self._lock = threading.Lock()
@@ -108,7 +109,7 @@ class Inbox:
                     log.warning("The queue %s gets no messages: %s. Trying again", self._name, error)
                 is_failing = error is not None
 
-    def _attempt(self, client: Client, fetcher: Fetcher, offsets: dict[Place, int]) -> Exception | None:
+    def _attempt(self, client: Client, fetcher: Fetcher, offsets: dict[TopicPartition, int]) -> Exception | None:
         if len(self.waiting) >= WAITING_MAX:
             time.sleep(RETRY_S / 10)
             return None
@@ -124,14 +125,14 @@ class Inbox:
             return error
         return None
 
-    def _fetch(self, fetcher: Fetcher, offsets: dict[Place, int]) -> None:
+    def _fetch(self, fetcher: Fetcher, offsets: dict[TopicPartition, int]) -> None:
         for place, found in fetcher.fetch(offsets):
             if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                 self._offsets[place] = fetcher.nearest(place, offsets[place])
                 return
             self._collect(place, found)
 
-    def _collect(self, place: Place, found: PartitionData) -> None:
+    def _collect(self, place: TopicPartition, found: PartitionData) -> None:
         with self._lock:
             self._offsets[place], records = committed_records(found, self._offsets[place])
             self.waiting.extend(record for record in records if self._is_own(record))

@@ -19,10 +19,10 @@ from chronik._celery.provisioning import Upkeep
 from chronik._celery.publishing import NoQueueError, Publisher
 from chronik._celery.routing import Declared
 from chronik._celery.settings import Settings
-from chronik._kafka.client.bell import Bell
-from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.connection.connection import UnsupportedApiError
+from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.errors import DENIED, RefusedError, UnreachableError, is_temporary, without_flags
-from chronik._kafka.client.share_consumer import ShareConsumer
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.errors import ErrorCode
 
 CONSUMER_TIMEOUT_S = 3.0
@@ -65,16 +65,16 @@ class Link:
         self.events = EventSender(Publisher(settings, queues, kinds))
         self._publisher = Publisher(settings, queues, kinds)
         self._turn = threading.RLock()
-        self._bell: Bell | None = None
+        self._wakeup: Wakeup | None = None
         self._consumers: list[ShareConsumer] = []
         _links.add(self)
 
     @property
-    def bell(self) -> Bell:
+    def wakeup(self) -> Wakeup:
         """It is set when a message may have arrived."""
-        if self._bell is None:
-            self._bell = Bell()
-        return self._bell
+        if self._wakeup is None:
+            self._wakeup = Wakeup()
+        return self._wakeup
 
     @contextmanager
     def publisher(self) -> Iterator[Publisher]:
@@ -89,7 +89,7 @@ class Link:
     def open_consumer(self) -> ShareConsumer:
         names = self.settings.names
         client = self.settings.client(min(self.settings.timeout_s, CONSUMER_TIMEOUT_S))
-        consumer = ShareConsumer(client, names.group, Upkeep(names), self.bell.set, log)
+        consumer = ShareConsumer(client, names.group, Upkeep(names), self.wakeup.set, log)
         self._consumers.append(consumer)
         return consumer
 
@@ -101,8 +101,8 @@ class Link:
     def close(self) -> None:
         self.events.close()
         self._publisher.client.close()
-        if self._bell is not None:
-            self._bell.close()
+        if self._wakeup is not None:
+            self._wakeup.close()
 
     def abandon(self) -> None:
         """For the child of a fork."""

@@ -14,11 +14,12 @@ from chronik._celery.link import Link
 from chronik._celery.provisioning import ensure_topic, find_topic
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Binding, Declared, is_implied
 from chronik._celery.settings import warn_once
-from chronik._kafka.client import partitions, share_groups, topics
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.administration import partitions, share_groups, topics
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.group_members import describe_members
-from chronik._kafka.client.offsets import EARLIEST, LATEST, Place, list_offsets
+from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 
 PRIORITIES = "Chronik ignores the priorities of tasks, because a queue is a log; give urgent tasks a queue of their own"
@@ -189,7 +190,7 @@ class QueueMethods:
         with link.publisher() as publisher:
             return count + self._count_tasks(publisher.client, topic, _offsets(publisher.client, topic, LATEST))
 
-    def _count_tasks(self, client: Client, topic: str, ends: Mapping[Place, int]) -> int:
+    def _count_tasks(self, client: Client, topic: str, ends: Mapping[TopicPartition, int]) -> int:
         if not ends:
             return 0
         try:
@@ -217,7 +218,7 @@ class QueueMethods:
         return Binding(exchange, kind, "" if kind == FANOUT else routing_key or "")
 
 
-def _offsets(client: Client, topic: str, which: int) -> dict[Place, int]:
+def _offsets(client: Client, topic: str, which: int) -> dict[TopicPartition, int]:
     """Empty for a topic that does not exist."""
     found = find_topic(client, topic)
     return {} if found is None else list_offsets(client, {(topic, one.partition_index): which for one in found.partitions})

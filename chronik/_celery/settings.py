@@ -12,8 +12,8 @@ from typing import Any
 
 from kombu.utils.url import parse_url
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.security.credentials import MECHANISMS, SHA_512
 
 SCHEME, TLS_SCHEME = "chronik", "chroniks"

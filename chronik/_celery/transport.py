@@ -106,31 +106,31 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     def drain_events(self, connection: Transport, timeout: float | None = None, **_: Any) -> None:
         """Hand one message to its consumer. Raises TimeoutError if none has arrived in time."""
-        bell = self.link.bell
+        wakeup = self.link.wakeup
         end_s = None if timeout is None else time.monotonic() + timeout
         while not self._deliver():
             left_s = None if end_s is None else end_s - time.monotonic()
             if left_s is not None and left_s <= 0:
                 raise TimeoutError
-            bell.wait(left_s)
+            wakeup.wait(left_s)
         if self._hub is not None:
-            bell.set()  # further messages are for the event loop
+            wakeup.set()  # further messages are for the event loop
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         self._hub = loop
-        loop.add_reader(self.link.bell.fileno(), self._on_bell)
+        loop.add_reader(self.link.wakeup.fileno(), self._on_wakeup)
 
     def unregister_from_event_loop(self, connection: Transport, loop: Any) -> None:
         if self._hub is not None:
             self._hub = None
-            descriptor = self.link.bell.fileno()
+            descriptor = self.link.wakeup.fileno()
             if descriptor in loop.readers:
                 loop.remove(descriptor)
 
-    def _on_bell(self) -> None:
+    def _on_wakeup(self) -> None:
         """Delivers for a short time only. The pool solo runs each task in here, and acknowledges it in the next turn of the loop."""
-        bell = self.link.bell
-        bell.wait(0)
+        wakeup = self.link.wakeup
+        wakeup.wait(0)
         end_s = time.monotonic() + TURN_S
         may_have_more = True
         try:
@@ -138,7 +138,7 @@ class Transport(base.Transport):  # type: ignore[misc]
                 may_have_more = self._deliver()
         finally:
             if may_have_more:
-                bell.set()
+                wakeup.set()
 
     def _deliver(self) -> bool:
         """The channel that has had a message comes last next time."""

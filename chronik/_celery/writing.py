@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from chronik._celery.provisioning import ensure_topic, find_topic
 from chronik._celery.settings import Names
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from chronik._kafka.records.reader import Record

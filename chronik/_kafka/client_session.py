@@ -1,6 +1,6 @@
 """The client's side of one Kafka connection: frames, versions, the login and its renewal, and throttling.
 
-It does no I/O and reads no clock. `chronik._kafka.client.connection` runs it on a blocking socket, and `broker.mirror.connection` on the event loop.
+It does no I/O and reads no clock. The blocking client runs it on a socket, and `broker.mirror.connection` on the event loop.
 """
 
 from __future__ import annotations

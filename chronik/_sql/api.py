@@ -10,7 +10,6 @@ from difflib import get_close_matches
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
-from chronik._kafka.client.values.moment import read_moment_ms
 from chronik._sql import extra
 from chronik._sql.connecting import PATIENCE_TIMEOUTS, connect, with_arguments
 from chronik._sql.errors import SqlError, SqlWarning
@@ -18,6 +17,7 @@ from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.report import Report
 from chronik._sql.source import Source
 from chronik._sql.window import SAMPLE_RECORDS, Window
+from chronik._values.moment import read_moment_ms
 
 if TYPE_CHECKING:
     import pyarrow as pa

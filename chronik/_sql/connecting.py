@@ -19,15 +19,15 @@ from typing import Any
 import msgspec
 
 from chronik._base.tls import secret_file, tls_context
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.login import Access, Login
-from chronik._kafka.client.login_settings import PASSWORD, read_login
-from chronik._kafka.client.registry import RegistryClient
-from chronik._kafka.client.values.address import LOCAL_CLUSTER, LOCAL_REGISTRY, read_http_service, read_service, shared_path
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.text import bare
+from chronik._formats.registry import RegistryClient
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.connection.login_settings import PASSWORD, read_login
 from chronik._sql.errors import SqlError
 from chronik._sql.kafka_source import HttpRegistry, KafkaSource
+from chronik._values.address import LOCAL_CLUSTER, LOCAL_REGISTRY, read_http_service, read_service, shared_path
+from chronik._values.path import read_path
+from chronik._values.text import bare
 
 FLAGS = {
     "bootstrap_servers": "--bootstrap-server",

@@ -9,12 +9,12 @@ from typing import Any, Protocol
 
 import msgspec
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.connection import UnsupportedApiError
-from chronik._kafka.client.consumer import READ_COMMITTED
+from chronik._formats.registry import RegistryClient, RegistryRefusedError
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.connection import UnsupportedApiError
+from chronik._kafka.client.consuming.reader import READ_COMMITTED
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError, check, is_temporary
-from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets
-from chronik._kafka.client.registry import RegistryClient, RegistryRefusedError
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData

@@ -47,7 +47,7 @@ def add_client(
 
 
 def _run(work: Callable[..., list[str]], directory: str, *arguments: object) -> None:
-    from chronik._kafka.client.values.path import read_path
+    from chronik._values.path import read_path
     from cli.exits import Exit, StartError
 
     try:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from broker.io.pem import read_pem
 from broker.version import command_name
-from chronik._kafka.client.values.text import quoted
+from chronik._values.text import quoted
 from cli.certificates.authority import NAME_BYTES_MAX, Pair, for_client, for_node, new_authority, read_authority
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")

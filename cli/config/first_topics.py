@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from broker.metadata.topic_names import check_topic_name
-from chronik._kafka.client.values.text import bare, quoted
 from chronik._kafka.errors import KafkaError
+from chronik._values.text import bare, quoted
 from cli.config.settings import Settings
 
 _TOPICS, _SEPARATOR = "create.topics", "create.topics.separator"

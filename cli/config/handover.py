@@ -15,7 +15,7 @@ import msgspec
 
 from broker.config import NodeConfig
 from chronik._base.address import join_address
-from chronik._kafka.client.values.text import read_text_file
+from chronik._values.text import read_text_file
 from cli.config.loading import load
 from cli.config.resolve import node_config
 from cli.config.settings import ConfigError, Settings

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from broker.settings.endpoints import items
-from chronik._kafka.client.values.path import read_path
+from chronik._values.path import read_path
 from cli.config.settings import Settings
 from wal.filesystem import RealFileSystem, write_durably
 

@@ -17,8 +17,8 @@ from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.peers import HOST_CHECK, protection_between_nodes
 from chronik._base.address import join_address
-from chronik._kafka.client.values.address import read_address
-from chronik._kafka.client.values.text import quoted
+from chronik._values.address import read_address
+from chronik._values.text import quoted
 from cli.config.first_topics import first_topics
 from cli.config.kafka_directories import check_nothing_is_left, take_log_dirs
 from cli.config.keys import NODE_TLS_KEYS

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from chronik._kafka.client.values.text import bare, read_text_file
+from chronik._values.text import bare, read_text_file
 from cli.config.kafka_directories import ran_without_setup
 from cli.config.logins import NODE_VARIABLES, USER_VARIABLES, JaasFile
 from cli.config.providers import with_provided

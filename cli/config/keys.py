@@ -9,10 +9,10 @@ from typing import Any
 from broker import config
 from broker.config import WORKERS_MAX, Key, Kind, Value
 from broker.io.log_levels import parse_levels
-from chronik._kafka.client.values.address import read_address, split_list
-from chronik._kafka.client.values.duration import read_duration_ms
-from chronik._kafka.client.values.size import read_size
-from chronik._kafka.client.values.text import bare
+from chronik._values.address import read_address, split_list
+from chronik._values.duration import read_duration_ms
+from chronik._values.size import read_size
+from chronik._values.text import bare
 from cli.config.inputs import Inputs
 
 

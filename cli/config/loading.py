@@ -15,10 +15,10 @@ from broker.config import (
     Kind,
 )
 from broker.io.log_levels import parse_levels, why_without_effect
-from chronik._kafka.client.values.address import read_address
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.secret import read_token
-from chronik._kafka.client.values.text import bare
+from chronik._values.address import read_address
+from chronik._values.path import read_path
+from chronik._values.secret import read_token
+from chronik._values.text import bare
 from cli.config.checks import check_relations
 from cli.config.kafka_settings import protection_warnings, setting_warnings, super_user_warnings
 from cli.config.kafka_setup import derive_keys

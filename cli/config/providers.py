@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from broker.settings.endpoints import items
-from chronik._kafka.client.values.text import read_text_file
+from chronik._values.text import read_text_file
 from cli.properties import parse_properties
 
 _PLACEHOLDER = re.compile(r"\$\{([\w.-]+):(?:([^}:]*):)?([^}]*)\}")

@@ -23,9 +23,9 @@ from broker.config import (
 from broker.io.audit import STANDARD_OUTPUT
 from chronik._base import address
 from chronik._base.address import is_loopback, is_wildcard
-from chronik._kafka.client.values.address import Address, read_address
-from chronik._kafka.client.values.text import quoted
 from chronik._kafka.security.credentials import OAUTHBEARER
+from chronik._values.address import Address, read_address
+from chronik._values.text import quoted
 from cli.config.first_topics import first_topics
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.listeners import short_form_tls

@@ -12,8 +12,8 @@ from broker.config import Issuer, ListenerConfig, Peers, Value
 from broker.settings import BROKER_SETTINGS
 from broker.settings.kept import configured_value
 from broker.settings.names import is_for_listeners, is_secret
-from chronik._kafka.client.values.text import bare, quoted
 from chronik._kafka.errors import KafkaError
+from chronik._values.text import bare, quoted
 from cli.config.inputs import Inputs
 from cli.config.kafka_settings import is_kafka_setting
 from cli.config.keys import DECLARED, KEYS, read_value

@@ -11,7 +11,7 @@ from typing import Any
 
 from broker.config import Key, Kind
 from broker.settings import BROKER_SETTINGS
-from chronik._kafka.client.values.text import bare, read_text_file
+from chronik._values.text import bare, read_text_file
 from cli.config.kafka_settings import is_kafka_setting
 from cli.config.keys import KEYS, SECTIONS
 from cli.config.settings import ConfigError, Settings, nearest

@@ -9,12 +9,12 @@ from functools import cache
 from pathlib import Path
 
 from chronik import _processes as processes
-from chronik._kafka.client.login import Access, Login
-from chronik._kafka.client.login_settings import PASSWORD, read_login
-from chronik._kafka.client.values.lines import read_lines
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.secret import read_secret
-from chronik._kafka.client.values.text import bare
+from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.connection.login_settings import PASSWORD, read_login
+from chronik._values.lines import read_lines
+from chronik._values.path import read_path
+from chronik._values.secret import read_secret
+from chronik._values.text import bare
 from cli.ctl.exits import reading, usage
 from wal.system import tls_context
 

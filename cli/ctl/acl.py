@@ -42,7 +42,7 @@ def list_acls(
     group: Annotated[str | None, typer.Option("--group", help="Only those that act on this group.")] = None,
 ) -> Answer:
     """List ACLs."""
-    from chronik._kafka.client import acls
+    from chronik._kafka.client.administration import acls
     from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 
     if topic is not None and group is not None:
@@ -77,7 +77,7 @@ def add(
 
     For example: kraft-ctl acl add ann --consumer --topic orders --group billing
     """
-    from chronik._kafka.client import acls
+    from chronik._kafka.client.administration import acls
 
     names = _names(topic, group, transactional_id, cluster, tokens_of)
     wanted = _acls(principal, names, prefix, operation, {"producer": producer, "consumer": consumer}, deny, host)
@@ -106,7 +106,7 @@ def remove(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
     """Remove ACLs: repeat the flags that added them, or use --all."""
-    from chronik._kafka.client import acls
+    from chronik._kafka.client.administration import acls
     from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 
     names = _names(topic, group, transactional_id, cluster, tokens_of)

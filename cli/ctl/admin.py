@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from admin_api import local_token
 from chronik._base.address import join_address
-from chronik._kafka.client.values.secret import read_token
+from chronik._values.secret import read_token
 from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit, reading, usage
 

@@ -28,7 +28,7 @@ def bench(
 
     Sends one request at a time and waits for its acknowledgement by all in-sync replicas. This shows the latency, not the maximum throughput.
     """
-    from chronik._kafka.client.producer import Producer
+    from chronik._kafka.client.producing.producer import Producer
     from chronik._kafka.records.reader import Record
 
     times = []

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from broker.io.key_stores import read_store
 from broker.metadata.mirrors import SourceAccess
 from broker.security.jaas import read_entry
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.text import read_text_file
+from chronik._values.path import read_path
+from chronik._values.text import read_text_file
 from cli.properties import parse_properties
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from chronik._kafka.client.values.address import LOCAL_ADMIN as LOCAL_ADMIN
-from chronik._kafka.client.values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
-from chronik._kafka.client.values.address import LOCAL_REGISTRY
-from chronik._kafka.client.values.text import bare
+from chronik._values.address import LOCAL_ADMIN as LOCAL_ADMIN
+from chronik._values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
+from chronik._values.address import LOCAL_REGISTRY
+from chronik._values.text import bare
 from cli.ctl.contexts import addresses_of, with_context
 from cli.ctl.exits import CommandError, Exit, explain, usage
 from cli.ctl.output import FORMATS, Answer, render
@@ -24,8 +24,8 @@ from cli.output import discard_output
 from cli.terminal import escapes_of, shown
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.client import Client
-    from chronik._kafka.client.login import Access
+    from chronik._kafka.client.connection.client import Client
+    from chronik._kafka.client.connection.login import Access
     from cli.ctl.admin import Admin
     from cli.ctl.registry import Registry
 
@@ -41,7 +41,7 @@ def _seconds(text: str | float) -> float:
     try:
         seconds = float(text)
     except ValueError:
-        from chronik._kafka.client.values.duration import read_duration_ms
+        from chronik._values.duration import read_duration_ms
 
         try:
             seconds = read_duration_ms(str(text), 1000) / 1000
@@ -138,7 +138,7 @@ class Session:
 
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
-        from chronik._kafka.client.client import Client
+        from chronik._kafka.client.connection.client import Client
 
         servers = addresses_of(self._servers, "servers")
         access = self.access()

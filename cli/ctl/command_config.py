@@ -11,9 +11,9 @@ from broker.io.key_stores import with_lines
 from broker.metadata.mirrors import SourceAccess
 from broker.mirror.bearer import request_grant
 from broker.mirror.connection import client_context
-from chronik._kafka.client.login import Login
-from chronik._kafka.client.values.path import read_path
+from chronik._kafka.client.connection.login import Login
 from chronik._kafka.security.credentials import OAUTHBEARER
+from chronik._values.path import read_path
 from cli.ctl.client_properties import read_access, read_values
 from cli.ctl.exits import CommandError, Exit, reading, usage
 

@@ -28,17 +28,17 @@ def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
     try:
         names = ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert", "client_file")
         flags = with_context({name: context.params.get(name) for name in names})
-        from chronik._kafka.client.login_settings import PASSWORD  # slow to import
+        from chronik._kafka.client.connection.login_settings import PASSWORD  # slow to import
 
         if flags.get("user") and PASSWORD not in os.environ:
             return []
         with session_of({**flags, "timeout_s": TIMEOUT_S}).kafka() as client:
             if kind == "topic":
-                from chronik._kafka.client.topics import list_topics
+                from chronik._kafka.client.administration.topics import list_topics
 
                 rows = list_topics(client, internal=incomplete.startswith("_"))
             else:
-                from chronik._kafka.client.groups import all_groups
+                from chronik._kafka.client.administration.groups import all_groups
 
                 rows, _ = all_groups(client)
         return [name for row in rows if (name := str(row[kind])).startswith(incomplete)]

@@ -11,7 +11,7 @@ from cli.ctl.exits import warn
 from cli.ctl.output import table
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.client import Client
+    from chronik._kafka.client.connection.client import Client
 
 app = typer.Typer(help="Manage settings of topics, brokers and groups.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -31,7 +31,7 @@ def show(
 ) -> Answer:
     """Show the changed settings of a topic, broker or group."""
     _check_kind(kind)
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         rows = [row for row in topics.settings(client, kind, name) if every or row["changed"]]
@@ -45,7 +45,7 @@ def set_config(
     """Change settings. All of them are changed, or none."""
     _check_kind(kind)
     new = pairs(settings, "setting")
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         topics.change_settings(client, kind, name, new)
@@ -58,7 +58,7 @@ def unset_config(
 ) -> Answer:
     """Put settings back to their defaults."""
     _check_kind(kind)
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         warn_of_unknown(client, kind, name, settings)
@@ -70,7 +70,7 @@ def warn_of_unknown(client: Client, kind: str, name: str, unset: list[str]) -> N
     """Brokers accept the removal of any name, so a mistyped one would seem to have worked."""
     from difflib import get_close_matches
 
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     known = [row["name"] for row in topics.settings(client, kind, name)]
     for setting in unset:

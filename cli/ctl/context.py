@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from chronik._kafka.client.values.path import read_path
+from chronik._values.path import read_path
 from cli.ctl.command import LOCAL, Answer, Session, command, usage
 from cli.ctl.contexts import FIELDS, Contexts, addresses_of
 from cli.ctl.exits import reading
@@ -37,7 +37,7 @@ def set_context(
 
     An empty value removes what was stored.
     """
-    from chronik._kafka.client.values.secret import read_token
+    from chronik._values.secret import read_token
 
     contexts = Contexts()
     for key, text in (("servers", servers), ("admin", admin), ("registry", registry)):

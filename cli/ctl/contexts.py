@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from chronik._kafka.client.values.address import Address, read_http_service, read_service, shared_path
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.text import bare, quoted, read_text_file
+from chronik._values.address import Address, read_http_service, read_service, shared_path
+from chronik._values.path import read_path
+from chronik._values.text import bare, quoted, read_text_file
 from cli.ctl.exits import CommandError, Exit, reading, usage
 
 FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_cert", "registry", "client_file")

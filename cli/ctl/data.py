@@ -19,7 +19,7 @@ from cli.ctl.output import counted, yaml_lines
 from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.consumer import Found, Reader
+    from chronik._kafka.client.consuming.reader import Found, Reader
     from cli.ctl.records import Line, LineParser
     from cli.ctl.schema_records import Decoder
 
@@ -61,7 +61,7 @@ def produce(
     """
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
-    from chronik._kafka.client.producer import Producer
+    from chronik._kafka.client.producing.producer import Producer
     from cli.ctl.records import LineParser, partition_for
 
     warn_once = cache(warn)
@@ -100,8 +100,8 @@ def produce(
 
 
 def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
-    from chronik._kafka.client.values.lines import read_lines
-    from chronik._kafka.client.values.path import read_path
+    from chronik._values.lines import read_lines
+    from chronik._values.path import read_path
 
     with reading("file of records"):
         paths = [None if str(one) == "-" and not one.exists() else read_path(str(one)) for one in files or ()]
@@ -144,7 +144,7 @@ def consume(
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:
         raise usage(f"--show does not know '{unknown[0]}'; its fields are {', '.join(FIELDS)}")
-    from chronik._kafka.client.consumer import Reader
+    from chronik._kafka.client.consuming.reader import Reader
 
     decoder = None
     if decode:
@@ -158,7 +158,7 @@ def consume(
         if from_offset is not None and from_offset > (end := max(reader.ends.values())):
             warn(f"--from-offset {from_offset} is beyond the last record; the highest end offset is {end}")
         if from_time is not None:
-            from chronik._kafka.client.offsets import offsets_from_time
+            from chronik._kafka.client.administration.offsets import offsets_from_time
             from cli.ctl.times import local_now, parse_time
 
             places = [(topic, number) for number in reader.first]
@@ -191,8 +191,8 @@ def _print(
     found: Iterator[list[Found]], output_format: str, fields: list[str], count: int | None, partitions: int, decoder: Decoder | None = None
 ) -> None:
     """Print records as they arrive: JSON as one line for each, YAML as items of one list."""
-    from chronik._kafka.client.exact_json import dumps
-    from chronik._kafka.client.json_records import to_json
+    from chronik._formats.exact_json import dumps
+    from chronik._formats.json_records import to_json
     from cli.ctl.records import to_line
 
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()

@@ -10,9 +10,9 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from chronik._base.address import host_of, is_loopback, is_wildcard, join_address
-from chronik._kafka.client.connection import Connection, UnsupportedApiError
+from chronik._kafka.client.connection.connection import Connection, UnsupportedApiError
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.errors import RefusedError, UnreachableError
-from chronik._kafka.client.login import Access
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse

@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from chronik._base.address import host_of, is_loopback
-from chronik._kafka.client.login import Access
+from chronik._kafka.client.connection.login import Access
 from cli.ctl import doctor_addresses
 from cli.ctl.findings import OK, PROBLEM, Finding
 

@@ -39,7 +39,7 @@ def warn(text: str) -> None:
 
 @contextmanager
 def reading(source: str) -> Iterator[None]:
-    """Report the ValueError of a reader of `chronik._kafka.client.values` as a mistake in `source`: a flag, variable or file."""
+    """Report the ValueError of a reader of `chronik._values` as a mistake in `source`: a flag, variable or file."""
     try:
         yield
     except ValueError as error:
@@ -59,7 +59,7 @@ def explain(error: Exception) -> CommandError | None:
             return CommandError(_REGISTRY_EXITS.get(error.status, Exit.FAILED), str(error))
     if "chronik._kafka.client.errors" not in sys.modules:
         return None  # the client was not used, and is slow to import
-    from chronik._kafka.client.connection import UnsupportedApiError
+    from chronik._kafka.client.connection.connection import UnsupportedApiError
     from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
     from chronik._kafka.protocol.errors import ProtocolError
 

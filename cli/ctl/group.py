@@ -13,8 +13,8 @@ from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.client import Client
-    from chronik._kafka.client.offsets import Place
+    from chronik._kafka.client.connection.client import Client
+    from chronik._kafka.client.partitions import TopicPartition
 
 app = typer.Typer(help="Manage consumer groups and offsets.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -43,7 +43,7 @@ RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_of
 @command(app, "list", (WATCH, *KAFKA))
 def list_groups(session: Session) -> Answer:
     """List all groups."""
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
 
     with session.kafka() as client:
         rows, silent = groups.all_groups(client)
@@ -58,7 +58,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     BEHIND is the age of the oldest unread record. For STATUS see `kraft-ctl lag --help`. Both need the admin API of a Chronik cluster.
     """
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
 
     with session.kafka() as client:
         row = groups.describe(client, name)
@@ -122,7 +122,7 @@ def reset(
     given = [(way, value) for way, value in ways.items() if value is not None]
     if len(given) != 1:
         raise usage("choose one of --to-earliest, --to-latest, --to-time, --to-offset and --by")
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
 
     with session.kafka() as client:
         current, state = _current(client, name, topic)
@@ -139,9 +139,9 @@ def reset(
     return Answer({"group": name, "dry_run": dry_run, "partitions": rows}, [*table(rows, RESET), "", done])
 
 
-def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[Place, int | None], str]:
+def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[TopicPartition, int | None], str]:
     """(committed offsets of the chosen partitions, state of the group)."""
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
     from chronik._kafka.client.errors import RefusedError
 
     try:
@@ -155,7 +155,7 @@ def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[
         if not offsets:
             raise CommandError(Exit.NOT_FOUND, f"group {name} has no committed offsets; choose a topic with --topic")
         return offsets, described["state"]
-    chosen: dict[Place, int | None] = {}
+    chosen: dict[TopicPartition, int | None] = {}
     for text in topics:
         topic, colon, numbers = text.partition(":")
         if colon and not all(number.isdigit() for number in numbers.split(",")):
@@ -166,8 +166,8 @@ def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[
     return chosen, described["state"]
 
 
-def _new_offsets(client: Client, current: dict[Place, int | None], way: str, value: Any) -> dict[Place, int]:
-    from chronik._kafka.client import groups
+def _new_offsets(client: Client, current: dict[TopicPartition, int | None], way: str, value: Any) -> dict[TopicPartition, int]:
+    from chronik._kafka.client.administration import groups
     from cli.ctl.times import local_now, parse_time
 
     number = parse_time(value, local_now()) if way == "time" else value
@@ -185,7 +185,8 @@ def resend(
 
     They become new records, for every reader of those topics. The group NAME.resent remembers which letters were sent.
     """
-    from chronik._kafka.client import resending, topics
+    from chronik._kafka.client.administration import topics
+    from chronik._kafka.client.queues import resending
 
     setting = "errors.deadletterqueue.topic.name"
     with session.kafka() as client:
@@ -206,7 +207,7 @@ def delete(session: Session, name: Name, yes: Annotated[bool, typer.Option("--ye
 
     Its consumers must be stopped.
     """
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
 
     with session.kafka() as client:
         session.confirm(f"Delete group {name} with its offsets?", yes)

@@ -6,12 +6,12 @@ import time
 from collections.abc import Generator, Mapping
 from contextlib import closing
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.consumer import READ_COMMITTED, Found
-from chronik._kafka.client.consumer_settings import ConsumerSettings
+from chronik._kafka.client.administration.offsets import EARLIEST
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.group_consumer import GroupConsumer
+from chronik._kafka.client.consuming.reader import READ_COMMITTED, Found
+from chronik._kafka.client.consuming.settings import ConsumerSettings
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.group_consumer import GroupConsumer
-from chronik._kafka.client.offsets import EARLIEST
 from chronik._kafka.errors import ErrorCode
 
 POLL_S = 0.3
@@ -33,7 +33,7 @@ def read_in_group(client: Client, group: str, topic: str, ends: Mapping[int, int
         while count != 0:
             polled = consumer.peek(POLL_S, RECORDS_MAX if count is None else min(count, RECORDS_MAX))
             if polled:
-                yield [(one.place[1], one.record) for one in polled]
+                yield [(one.tp[1], one.record) for one in polled]
                 consumer.advance(polled)
                 progress_s = time.monotonic()
             if count is not None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chronik._kafka.client import partitions
-from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
+from chronik._kafka.client.administration import partitions
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from cli.ctl.command import Answer, CommandError, Exit, Session
 from cli.ctl.output import counted, table
 from cli.ctl.times import local_now, parse_time

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from chronik._kafka.client.values.path import read_path
-from chronik._kafka.client.values.text import read_text_file
+from chronik._values.path import read_path
+from chronik._values.text import read_text_file
 from cli.ctl.exits import reading
 
 MOVES_MAX = 5_000

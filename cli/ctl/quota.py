@@ -26,7 +26,7 @@ IpFlag = Annotated[str | None, typer.Option("--for-ip", help="An IP address; '*'
 @command(app, "list")
 def list_quotas(session: Session, for_user: UserFlag = None, for_client: ClientFlag = None, for_ip: IpFlag = None) -> Answer:
     """List quotas: all, or those that are set for the given names."""
-    from chronik._kafka.client import quotas
+    from chronik._kafka.client.administration import quotas
 
     _warn_of_names(for_user, for_client)
     wanted = set(_entity(for_user, for_client, for_ip, required=False))
@@ -48,7 +48,7 @@ def set_quotas(
 
     For example: kraft-ctl quota set producer_byte_rate=10MiB --for-user ann
     """
-    from chronik._kafka.client import quotas
+    from chronik._kafka.client.administration import quotas
 
     _warn_of_names(for_user, for_client)
     entity, wanted = _entity(for_user, for_client, for_ip), dict(map(_value, values))
@@ -66,7 +66,7 @@ def unset(
     for_ip: IpFlag = None,
 ) -> Answer:
     """Remove quotas: repeat the flags that set them."""
-    from chronik._kafka.client import quotas
+    from chronik._kafka.client.administration import quotas
 
     entity, wanted = _entity(for_user, for_client, for_ip), set(map(_name, names))
     with session.kafka() as client:
@@ -105,8 +105,8 @@ def _name(name: str) -> str:
 
 
 def _value(text: str) -> tuple[str, float]:
-    from chronik._kafka.client.values.size import read_size
     from chronik._kafka.security.quotas import FETCH, PRODUCE
+    from chronik._values.size import read_size
 
     name, _, value = text.partition("=")
     is_size = _name(name) in (PRODUCE, FETCH)

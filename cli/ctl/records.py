@@ -7,10 +7,10 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from chronik._kafka.client import exact_json
-from chronik._kafka.client.json_records import KNOWN_FIELDS, VALUE_FIELDS, from_json
-from chronik._kafka.client.values.text import quoted
+from chronik._formats import exact_json
+from chronik._formats.json_records import KNOWN_FIELDS, VALUE_FIELDS, from_json
 from chronik._kafka.records.reader import Record
+from chronik._values.text import quoted
 from cli.ctl.exits import usage
 from cli.ctl.times import show_time
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
+from chronik._formats.registry import RegistryClient, RegistryRefusedError
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.errors import UnreachableError
-from chronik._kafka.client.login import Access
-from chronik._kafka.client.registry import RegistryClient, RegistryRefusedError
 from cli.ctl.contexts import http_addresses, path_of
 from cli.ctl.exits import CommandError, Exit
 from gateway.registry.errors import RegistryError

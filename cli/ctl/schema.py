@@ -172,8 +172,8 @@ def _setting(session: Session, route: str, subject: str | None, values: dict[str
 def _body(file: str, schema_type: str | None, references: list[str] | None) -> dict[str, Any]:
     import sys
 
-    from chronik._kafka.client.values.path import read_path
-    from chronik._kafka.client.values.text import decode_text, read_text_file
+    from chronik._values.path import read_path
+    from chronik._values.text import decode_text, read_text_file
     from gateway.registry.formats.api import SCHEMA_BYTES_MAX
 
     with reading("the schema"):

@@ -6,8 +6,8 @@ import re
 import sys
 from typing import Any
 
-from chronik._kafka.client import exact_json
-from chronik._kafka.client.json_records import to_json
+from chronik._formats import exact_json
+from chronik._formats.json_records import to_json
 from chronik._kafka.records.reader import Record
 from cli.ctl.registry import Registry
 from cli.terminal import shown

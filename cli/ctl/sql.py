@@ -76,7 +76,7 @@ def _window(since: str | None, last: int | None, sample: str) -> Window:
 
 
 def _standard_input() -> str:
-    from chronik._kafka.client.values.lines import read_lines
+    from chronik._values.lines import read_lines
 
     with reading("the standard input"):
         return b"\n".join(line for lines in read_lines(sys.stdin.buffer) for line in lines).decode()

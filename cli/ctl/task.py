@@ -24,7 +24,7 @@ Id = Annotated[str, typer.Argument(help="Id of the task.", show_default=False)]
 
 
 def _size(text: str) -> int:
-    from chronik._kafka.client.values.size import read_size
+    from chronik._values.size import read_size
 
     try:
         return read_size(text)

@@ -9,7 +9,7 @@ from cli.ctl.exits import usage, warn
 
 def parse_time(text: str, now: datetime) -> int:
     """`read_moment_ms` for a command, with a warning for the future. Raises CommandError."""
-    from chronik._kafka.client.values.moment import future_warning, read_moment_ms
+    from chronik._values.moment import future_warning, read_moment_ms
 
     try:
         time_ms = read_moment_ms(text, now)

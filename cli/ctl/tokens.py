@@ -12,7 +12,7 @@ from cli.ctl.output import table
 from cli.ctl.times import show_time
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.client import Client
+    from chronik._kafka.client.connection.client import Client
 
 app = typer.Typer(help="Manage delegation tokens.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -30,7 +30,7 @@ def create(
     """Create a token, and show its password."""
     from base64 import b64encode
 
-    from chronik._kafka.client import tokens
+    from chronik._kafka.client.administration import tokens
 
     lifetime_ms = _period_ms(lifetime, "--lifetime")
     with session.kafka() as client:
@@ -43,7 +43,7 @@ def create(
 @command(app, "list")
 def list_tokens(session: Session) -> Answer:
     """List the tokens that you may see, without their passwords."""
-    from chronik._kafka.client import tokens
+    from chronik._kafka.client.administration import tokens
 
     with session.kafka() as client:
         found = tokens.find(client)
@@ -69,7 +69,7 @@ def renew(
     period: Annotated[str | None, typer.Option("--period", help="From now on, for example 1h. Default: delegation.token.expiry.time.ms.")] = None,
 ) -> Answer:
     """Prolong a token."""
-    from chronik._kafka.client import tokens
+    from chronik._kafka.client.administration import tokens
 
     period_ms = _period_ms(period, "--period")
     with session.kafka() as client:
@@ -80,7 +80,7 @@ def renew(
 @command(app, "expire")
 def expire(session: Session, token_id: TokenId) -> Answer:
     """End a token now."""
-    from chronik._kafka.client import tokens
+    from chronik._kafka.client.administration import tokens
 
     with session.kafka() as client:
         tokens.expire(client, _hmac_of(client, token_id))
@@ -88,7 +88,7 @@ def expire(session: Session, token_id: TokenId) -> Answer:
 
 
 def _hmac_of(client: Client, token_id: str) -> bytes:
-    from chronik._kafka.client import tokens
+    from chronik._kafka.client.administration import tokens
 
     for one in tokens.find(client):
         if one.token_id == token_id:
@@ -97,7 +97,7 @@ def _hmac_of(client: Client, token_id: str) -> bytes:
 
 
 def _period_ms(text: str | None, flag: str) -> int:
-    from chronik._kafka.client.values.duration import read_duration_ms
+    from chronik._values.duration import read_duration_ms
 
     if text is None:
         return -1

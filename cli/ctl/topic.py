@@ -46,7 +46,7 @@ def list_topics(
     if deleted:
         rows = session.admin().get("/admin/topics/deleted")
         return Answer(rows, table(rows, DELETED) if rows else ["no topic can be restored"])
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         rows = topics.list_topics(client, internal)
@@ -59,7 +59,7 @@ def describe(session: Session, name: Name) -> Answer:
 
     Groups are those with committed offsets of the topic, with their lag.
     """
-    from chronik._kafka.client import groups, topics
+    from chronik._kafka.client.administration import groups, topics
 
     with session.kafka() as client:
         topic = client.topic(name)
@@ -91,7 +91,7 @@ def create(
     """Create a topic. Returns when its partitions have leaders."""
     settings = pairs(config, "--config")
     from broker.metadata.planning.redundancy import SAFE_REPLICAS
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
     from cli.ctl import redundancy
 
     with session.kafka() as client:
@@ -113,7 +113,7 @@ def alter(
     settings = pairs(config, "--config")
     if partitions is None and not settings and not unset:
         raise usage("nothing to change; use --partitions, --config or --unset")
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         client.topic(name)
@@ -138,7 +138,7 @@ def delete(
 
     `topic list --deleted` shows which ones can be restored, and for how long.
     """
-    from chronik._kafka.client import topics
+    from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         for name in names:

@@ -51,8 +51,8 @@ def import_users(session: Session, file: Annotated[str, typer.Argument(help="Has
 
 def _read_passwords(file: str) -> dict[str, str]:
     """All that follows the first "=" is the password, including spaces."""
-    from chronik._kafka.client.values.path import read_path
-    from chronik._kafka.client.values.text import bare, read_text_file
+    from chronik._values.path import read_path
+    from chronik._values.text import bare, read_text_file
 
     with reading("the file of users"):
         lines = read_text_file(read_path(file), FILE_BYTES_MAX).split("\n")

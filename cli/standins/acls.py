@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import groupby, product
 
 from broker.security.acls import CLUSTER_NAME, EVERYTHING
-from chronik._kafka.client import acls
+from chronik._kafka.client.administration import acls
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from cli.standins.options import Options, connect
 

@@ -59,7 +59,7 @@ def quorum(name: str, arguments: list[str]) -> None:
 
 
 def consumer_groups(name: str, arguments: list[str]) -> None:
-    from chronik._kafka.client import groups
+    from chronik._kafka.client.administration import groups
 
     options = Options(name).for_client()
     options.actions("--list", "--describe")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 
-from chronik._kafka.client import topics, users
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.administration import topics, users
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.security.credentials import ITERATIONS, SHA_256, SHA_512
 from cli.standins.options import Options, connect, pairs
 

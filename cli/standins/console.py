@@ -8,11 +8,11 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 
-from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
-from chronik._kafka.client.consumer import Fetcher, Found
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.connection.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.consuming.reader import Fetcher, Found
 from chronik._kafka.client.errors import check
-from chronik._kafka.client.offsets import EARLIEST, LATEST, list_offsets
-from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse

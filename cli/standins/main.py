@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from pathlib import PurePath
 
-from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.connection.connection import UnsupportedApiError
 from chronik._kafka.client.errors import RefusedError, UnreachableError
 from cli.output import discard_output
 

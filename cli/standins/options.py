@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.errors import UnreachableError
-from chronik._kafka.client.login import Access, Login
 
 WAIT_S = 60.0
 """Kafka's tools wait as long for a broker, and init lines rely on that."""

@@ -6,8 +6,8 @@ import base64
 import re
 from argparse import Namespace
 
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic

@@ -9,7 +9,7 @@ from typing import Any
 from broker.security.acls import CLUSTER_NAME
 from broker.settings.endpoints import items
 from broker.settings.live import security_protocol
-from chronik._kafka.client import acls, users
+from chronik._kafka.client.administration import acls, users
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512
 from cli.config import nearest

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from chronik._kafka.client import errors
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.errors import RefusedError, UnreachableError, code_name
 from chronik._kafka.errors import ErrorCode
 from cli.testing.clusters import Cluster, ClusterError, Node

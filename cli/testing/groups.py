@@ -6,10 +6,10 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from chronik._kafka.client import groups, topics
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration.group_members import DEAD_VERSION, describe_members
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.group_members import DEAD_VERSION, describe_members
-from chronik._kafka.client.offsets import Place
+from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from cli.testing.attempts import Attempt, retry
@@ -64,7 +64,7 @@ def _incomplete(reason: str) -> dict[str, Any]:
     return {"members": {}, "reason": reason}
 
 
-def _subscribed_partitions(client: Attempt, group: str) -> set[Place]:
+def _subscribed_partitions(client: Attempt, group: str) -> set[TopicPartition]:
     found = client.coordinator(group).ask(DescribeGroupsRequest(groups=[group]), DescribeGroupsResponse, DEAD_VERSION).groups[0]
     if found.group_state != "Stable":
         raise RefusedError(f"group {group} has changed since it was described", ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)

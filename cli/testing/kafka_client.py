@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from broker.node.administration.tunnels import OPENED
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 
 CLIENT_ID = b"chronik.testing"
 """Injected faults skip requests with this client id, so that a test can read its records without using up its faults."""

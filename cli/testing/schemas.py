@@ -9,8 +9,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from chronik._kafka.client.exact_json import Number
-from chronik._kafka.client.login import Access, Login
+from chronik._formats.exact_json import Number
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.security.credentials import OAUTHBEARER
 from cli.ctl.exits import CommandError
 from cli.ctl.registry import Registry

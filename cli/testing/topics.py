@@ -5,10 +5,10 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.consumer import Reader
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
-from chronik._kafka.client.producer import murmur2
+from chronik._kafka.client.producing.producer import murmur2
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import metadata, produce
 from chronik._kafka.records.builder import build_batch

@@ -11,7 +11,7 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from admin_api.answers import error
-from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.connection.connection import UnsupportedApiError
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
 from chronik._kafka.records.reader import RecordError
 from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, sql, topics

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from chronik._kafka.records.reader import Record
 from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.reader import Fetcher
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import OpenBatch, Record

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 
 View = Literal["auto", "hex", "integer", "unsigned", "msgpack"]
 

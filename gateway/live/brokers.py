@@ -8,9 +8,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.errors import RefusedError, UnreachableError
-from chronik._kafka.client.login import Access, Login
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512
 from wal.system import tls_context

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.consumer import READ_COMMITTED, Fetcher
-from chronik._kafka.client.json_records import to_json
-from chronik._kafka.client.offsets import EARLIEST, LATEST, Place, list_offsets, offsets_from_time
+from chronik._formats.json_records import to_json
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.reader import READ_COMMITTED, Fetcher
+from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_records, size_in_memory
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
@@ -33,7 +34,7 @@ class Subscription:
     """`start`: NOW, BEGINNING, a time in ms, or the next offset of each partition. `per_second`: records; 0 = all."""
 
     topics: tuple[str, ...]
-    start: str | int | Mapping[Place, int]
+    start: str | int | Mapping[TopicPartition, int]
     matches: Matches
     per_second: int = 0
 
@@ -53,10 +54,10 @@ class Feed:
         self.position = self._start()
         self._changed = set(self.position)
 
-    def _places(self, client: Client) -> list[Place]:
+    def _places(self, client: Client) -> list[TopicPartition]:
         return [(name, one.partition_index) for name in self._subscription.topics for one in client.topic(name).partitions]
 
-    def _start(self) -> dict[Place, int]:
+    def _start(self) -> dict[TopicPartition, int]:
         places, start = self._places(self._client), self._subscription.start
         if start == NOW:
             return list_offsets(self._client, dict.fromkeys(places, LATEST), READ_COMMITTED)
@@ -81,7 +82,7 @@ class Feed:
                 self._refreshed_s = now
                 self._find_partitions()
 
-    def _records(self, place: Place, end: int, records: Iterable[Record]) -> Iterator[Message]:
+    def _records(self, place: TopicPartition, end: int, records: Iterable[Record]) -> Iterator[Message]:
         """Messages with the records that the client wants. `end`: the offset behind all of them."""
         rows: list[Message] = []
         size = 0
@@ -101,7 +102,7 @@ class Feed:
         if rows:
             yield self._message(rows)
 
-    def _move(self, place: Place, offset: int) -> None:
+    def _move(self, place: TopicPartition, offset: int) -> None:
         if self.position[place] != offset:
             self.position[place] = offset
             self._changed.add(place)
@@ -118,7 +119,7 @@ class Feed:
         self._sent_s = self._now_s()
         return found
 
-    def _skip_deleted(self, place: Place) -> Message:
+    def _skip_deleted(self, place: TopicPartition) -> Message:
         before = self.position[place]
         self._move(place, self._fetcher.nearest(place, before))
         return {

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 
 CONDITIONS_MAX, CHARACTERS_MAX = 20, 2_000
 

@@ -12,7 +12,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, Literal, NamedTuple
 
 from chronik._base.patterns import PatternError, compile_pattern, literal
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from chronik._kafka.records.reader import Record
 from gateway.live.filter_syntax import Condition, FilterError, Member, Term, Word, terms_of
 

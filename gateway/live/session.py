@@ -11,15 +11,15 @@ from concurrent.futures import Executor
 from datetime import datetime
 from typing import Any
 
-from chronik._kafka.client import exact_json
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._formats import exact_json
+from chronik._formats.json_records import from_json
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.connection import UnsupportedApiError
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
-from chronik._kafka.client.json_records import from_json
-from chronik._kafka.client.offsets import Place
-from chronik._kafka.client.producer import Producer
-from chronik._kafka.client.values.moment import read_moment_ms
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import RecordError
+from chronik._values.moment import read_moment_ms
 from gateway.live.brokers import MECHANISMS, Brokers
 from gateway.live.feed import BEGINNING, NOW, Feed, Message, Subscription
 from gateway.live.filters import parse_filter
@@ -192,14 +192,14 @@ def parse_subscription(request: Mapping[str, Any]) -> Subscription:
     return Subscription(tuple(dict.fromkeys(topics)), _start(request.get("from", NOW)), parse_filter(text), rate)
 
 
-def _start(start: object) -> str | int | Mapping[Place, int]:
+def _start(start: object) -> str | int | Mapping[TopicPartition, int]:
     if start in (NOW, BEGINNING):
         return str(start)
     if isinstance(start, str):
         return min(read_moment_ms(start, datetime.now()), OFFSET_MAX)
     if not isinstance(start, dict):
         raise RequestError('"from" must be "now", "beginning", a time, or a position')
-    found: dict[Place, int] = {}
+    found: dict[TopicPartition, int] = {}
     for name, offset in start.items():
         topic, _, number = name.rpartition("-")
         if not topic or not number.isdecimal() or type(offset) is not int or not 0 <= offset <= OFFSET_MAX:

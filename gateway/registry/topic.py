@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 from broker.partition.producers import CONDITIONAL_IDS
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
-from chronik._kafka.client.connection import Connection
-from chronik._kafka.client.consumer import READ_COMMITTED
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.administration.offsets import EARLIEST, list_offsets
+from chronik._kafka.client.connection.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.consuming.reader import READ_COMMITTED
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
-from chronik._kafka.client.offsets import EARLIEST, list_offsets
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse

@@ -11,7 +11,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.rest.errors import Code, RestError
 
 BODY_BYTES_MAX = 16 << 20

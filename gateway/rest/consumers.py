@@ -16,9 +16,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from chronik._kafka.client.assignment import Polled
-from chronik._kafka.client.groups import Committed
-from chronik._kafka.client.offsets import EARLIEST, LATEST, Place
+from chronik._kafka.client.administration.groups import Committed
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST
+from chronik._kafka.client.consuming.assignment import Polled
+from chronik._kafka.client.partitions import TopicPartition
 from gateway.registry.errors import DataError
 from gateway.rest.bodies import BODY_BYTES_MAX, MEDIA_TYPE, Int32, Topic, answer, parse, read
 from gateway.rest.errors import Code, RestError
@@ -34,7 +35,7 @@ class _Partition(Struct):
     partition: Int32
 
     @property
-    def place(self) -> Place:
+    def place(self) -> TopicPartition:
         return self.topic, self.partition
 
 
@@ -112,11 +113,11 @@ def _unsubscribe(instance: Instance, body: bytes) -> None:
     instance.consumer.unsubscribe()
 
 
-def _places(body: bytes) -> list[Place]:
+def _places(body: bytes) -> list[TopicPartition]:
     return [one.place for one in parse(body, _Partitions).partitions]
 
 
-def _shown(place: Place) -> dict[str, Any]:
+def _shown(place: TopicPartition) -> dict[str, Any]:
     return {"topic": place[0], "partition": place[1]}
 
 

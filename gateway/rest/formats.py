@@ -11,7 +11,8 @@ import msgspec
 from starlette.requests import Request
 
 from broker.settings.schemas import BY_TOPIC, PARTS, schema_rules
-from chronik._kafka.client import exact_json, topics
+from chronik._formats import exact_json
+from chronik._kafka.client.administration import topics
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.security.acls import Operation
 from gateway.node import ITSELF, Caller, Node

@@ -12,12 +12,13 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 from msgspec import Meta, Struct, field
 
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.consumer import READ_COMMITTED
-from chronik._kafka.client.consumer_settings import ConsumerSettings
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.group_consumer import GroupConsumer
+from chronik._kafka.client.consuming.reader import READ_COMMITTED
+from chronik._kafka.client.consuming.settings import ConsumerSettings
 from chronik._kafka.client.errors import RefusedError, UnreachableError
-from chronik._kafka.client.group_consumer import GroupConsumer
-from chronik._kafka.client.offsets import EARLIEST, LATEST, Place
+from chronik._kafka.client.partitions import TopicPartition
 from gateway.rest.bodies import Int32
 from gateway.rest.browsers import Programs
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
@@ -98,7 +99,7 @@ class Instance:
             is_first = not self.consumer.group_has_members()
         self.consumer.prepare(PREPARE_S if is_first else FOLLOW_S)
 
-    def assign(self, places: Collection[Place]) -> None:
+    def assign(self, places: Collection[TopicPartition]) -> None:
         self.consumer.assign(places)
         self.consumer.prepare(ASSIGN_S)
 

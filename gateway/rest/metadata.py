@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from chronik._kafka.client import offsets, topics
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.administration import offsets, topics
+from chronik._kafka.client.connection.client import Client
 from gateway.rest.bodies import answer
 from gateway.rest.errors import Code, RestError
 from gateway.rest.threads import in_thread

@@ -14,7 +14,7 @@ from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
 from broker.settings.schemas import BY_RECORD, BY_TOPIC, BY_TOPIC_AND_RECORD
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from chronik._kafka.records.reader import Record
 from gateway.registry.errors import DataError
 from gateway.registry.naming import subject_name

@@ -9,9 +9,9 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from chronik._kafka.client.client import TOPIC_NAMES_VERSION, Client
+from chronik._kafka.client.connection.client import TOPIC_NAMES_VERSION, Client
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
-from chronik._kafka.client.producer import Producer, murmur2
+from chronik._kafka.client.producing.producer import Producer, murmur2
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 from chronik._kafka.records.reader import Record

@@ -25,7 +25,7 @@ from random import Random
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.protocol._generated import list_offsets
 from tests.chaos import namespaces
 from tests.chaos.history import check

@@ -16,9 +16,9 @@ from pathlib import Path
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from chronik._kafka.client import groups
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.group_members import describe_members
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
 from tests.processes import ProcessCluster, wait_until
 

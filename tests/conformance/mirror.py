@@ -28,9 +28,9 @@ from benchmarks.mirror import settings_for
 from benchmarks.processes import Children
 from benchmarks.systems import kafka
 from benchmarks.systems.base import RECONNECTING, wait_until
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.groups import committed as committed_offsets
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.administration.groups import committed as committed_offsets
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance.moving_page import run_page
 from tests.processes import ROOT, ProcessCluster
 

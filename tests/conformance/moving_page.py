@@ -4,8 +4,8 @@ from itertools import count
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from chronik._kafka.client import share_groups, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import share_groups, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.pages import Runner
 from tests.processes import ROOT, wait_until
 

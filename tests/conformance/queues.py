@@ -14,8 +14,8 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
 from tests.processes import ProcessCluster, wait_until
 

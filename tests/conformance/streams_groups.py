@@ -10,9 +10,9 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from chronik._kafka.client import groups
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.group_members import describe_members
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
 from tests.processes import EndedError, ProcessCluster, wait_until
 

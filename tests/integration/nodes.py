@@ -13,8 +13,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.metadata.operations.controller import METHOD_SUBMIT, SubmitRequest, SubmitResponse
 from broker.metadata.operations.operations import Operation
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Access, Login
 from chronik.testing import Cluster
 from raft.transport import chronik_cluster_pb2 as cluster_pb
 from raft.transport.options import CALL_METHOD

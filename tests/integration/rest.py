@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 
 

@@ -23,10 +23,10 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from chronik._kafka.client import acls
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.login import Login
-from chronik._kafka.client.topics import ALL_BROKERS, change_settings
+from chronik._kafka.client.administration import acls
+from chronik._kafka.client.administration.topics import ALL_BROKERS, change_settings
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Login
 from chronik._kafka.security.acls import AclFilter, Operation, Pattern, Permission, Resource
 from chronik.testing import Cluster
 from tests.integration.commands import PASSWORD, kraft_ctl

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from benchmarks.ports import free_ports
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection.client import Client
 from tests.processes import ProcessCluster
 
 

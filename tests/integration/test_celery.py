@@ -13,8 +13,8 @@ from kombu.exceptions import ChannelError, OperationalError
 
 from chronik._celery import settings as celery_settings
 from chronik._celery.settings import SettingWarning
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import UnreachableError
 from tests.integration.shop.workers import PATIENCE_S, Shop
 

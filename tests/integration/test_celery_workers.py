@@ -8,8 +8,8 @@ from importlib.util import find_spec
 import pytest
 from celery import chain, chord
 
-from chronik._kafka.client import groups
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.shop.workers import PATIENCE_S, Shop
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

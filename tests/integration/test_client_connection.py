@@ -2,8 +2,8 @@
 
 import time
 
-from chronik._kafka.client.connection import Connection
-from chronik._kafka.client.login import Access, Login
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.integration.commands import PASSWORD, kraft_ctl
 from tests.processes import ProcessCluster

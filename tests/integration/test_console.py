@@ -12,10 +12,10 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.consumer import Reader
-from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.consuming.reader import Reader
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
 from chronik._kafka.records.reader import Record
 from tests.integration.commands import ctl

@@ -5,10 +5,10 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
-from chronik._kafka.client import acls, groups, topics, users
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.login import Access, Login
-from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.administration import acls, groups, topics, users
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from cli.certificates import folder

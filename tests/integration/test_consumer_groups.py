@@ -3,8 +3,8 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from chronik._kafka.client import group_members, groups
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import group_members, groups
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest
 from tests.processes import ROOT
 

@@ -15,8 +15,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from typer.testing import CliRunner
 
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.consumer import Reader
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.consuming.reader import Reader
 from cli.ctl.app import app
 from cli.ctl.exits import Exit
 from tests.integration.support import settle_leaders, wait_applied, wait_known

@@ -12,9 +12,9 @@ import pytest
 from confluent_kafka import Consumer, KafkaError
 
 from broker.security.jaas import PLAIN_MODULE
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.login import Access, Login
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12

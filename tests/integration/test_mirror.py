@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from chronik._kafka.client import quotas
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import quotas
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.security.quotas import entity_of
 from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.conformance.mirror import chronik

@@ -16,10 +16,11 @@ import pytest
 from confluent_kafka import Producer
 from typer.testing import CliRunner
 
-from chronik._kafka.client import groups, producer, share_groups, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups, share_groups, topics
+from chronik._kafka.client.administration.offsets import list_offsets
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.offsets import list_offsets
+from chronik._kafka.client.producing import producer
 from chronik._kafka.records.reader import Record
 from cli.ctl.app import app
 from tests.conformance.mirror import PATIENCE_S, chronik, kill_and_start, read_all

@@ -10,8 +10,8 @@ import urllib.request
 import psutil
 import pytest
 
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client
 from tests.integration.dev import Dev, alive
 from tests.processes import ROOT, wait_until
 

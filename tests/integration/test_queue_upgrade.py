@@ -9,8 +9,8 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 from typer.testing import CliRunner
 
 import chronik
-from chronik._kafka.client import share_groups, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import share_groups, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 from cli.ctl.app import app
 from tests.integration.commands import administer
 from tests.integration.nodes import FEW_COORDINATORS, in_sync

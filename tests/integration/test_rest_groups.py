@@ -9,9 +9,9 @@ import httpx
 import pytest
 from kafka import KafkaConsumer
 
-from chronik._kafka.client import groups, topics
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.group_members import describe_members
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse
 from chronik.testing import Cluster
 from tests.integration.rest import group_on, typed

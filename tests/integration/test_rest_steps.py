@@ -5,8 +5,8 @@ import random
 import httpx
 import pytest
 
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import ProduceResponse
 from chronik._kafka.records.reader import Record

@@ -13,7 +13,7 @@ from confluent_kafka.serialization import SerializationContext
 from google.longrunning.operations_proto_pb2 import Operation
 
 from benchmarks.ports import free_base
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik.testing import Cluster
 from cli.certificates import folder
 from gateway.registry.errors import RegistryError

@@ -19,10 +19,10 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from chronik._kafka.client import users
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.login import Login
-from chronik._kafka.client.topics import ALL_BROKERS, change_settings
+from chronik._kafka.client.administration import users
+from chronik._kafka.client.administration.topics import ALL_BROKERS, change_settings
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.login import Login
 from chronik.testing import Cluster
 from tests.integration.commands import PASSWORD, kraft_ctl
 from tests.integration.feeds import ask, feed

@@ -9,8 +9,8 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer, TopicParti
 from confluent_kafka.admin import AdminClient
 from typer.testing import CliRunner
 
-from chronik._kafka.client import groups, share_groups
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups, share_groups
+from chronik._kafka.client.connection.client import Client, parse_servers
 from cli.ctl.app import app
 
 EARLIEST = {"share.auto.offset.reset": "earliest"}

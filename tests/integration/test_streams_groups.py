@@ -5,8 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from chronik._kafka.client import groups
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import check
 from chronik._kafka.protocol._generated.streams_group_heartbeat import Endpoint, StreamsGroupHeartbeatResponse
 from tests.processes import ROOT, wait_until

@@ -15,8 +15,8 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 import chronik
 from broker.partition.partition import EARLIEST_LOCAL
 from broker.remote.bucket import open_bucket
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.offsets import list_offsets
+from chronik._kafka.client.administration.offsets import list_offsets
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.buckets import TIERED, VALUES, wait_tier
 from tests.integration.commands import ctl
 from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of, reassign

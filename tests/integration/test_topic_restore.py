@@ -11,8 +11,8 @@ from broker.backup.archive import Archive
 from broker.backup.restoring import saved_image
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
-from chronik._kafka.client import partitions, topics
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.administration import partitions, topics
+from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.buckets import GROUPS, OFTEN, TIERED, VALUES, wait_tier
 from tests.integration.commands import ctl, kraft_ctl
 from tests.processes import ProcessCluster, wait_until

@@ -84,7 +84,7 @@ from broker.partition import appending
 from chronik._kafka.records import batch
 print(*(type(module.__spec__.loader).__name__ for module in (appending, batch)))
 """
-LIBRARY_FIRST = "import chronik._kafka.client.consumer"
+LIBRARY_FIRST = "import chronik._kafka.client.consuming.reader"
 
 
 @pytest.mark.parametrize(

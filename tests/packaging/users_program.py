@@ -3,10 +3,10 @@
 import json
 import sys
 
-from chronik._kafka.client import topics
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.consumer import Reader
-from chronik._kafka.client.producer import Producer
+from chronik._kafka.client.administration import topics
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.consuming.reader import Reader
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records import batch
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record

@@ -9,7 +9,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from chronik._kafka.records.batch import LOG_APPEND_TIME_BIT
 from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.reader import Record, RecordError, read_batch

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chronik._kafka.client.values.address import Address, read_address, read_addresses
-from chronik._kafka.client.values.duration import read_duration_ms
-from chronik._kafka.client.values.path import expand_path, read_path
-from chronik._kafka.client.values.secret import read_secret, read_token
-from chronik._kafka.client.values.size import read_size
-from chronik._kafka.client.values.text import decode_text, read_text_file
+from chronik._values.address import Address, read_address, read_addresses
+from chronik._values.duration import read_duration_ms
+from chronik._values.path import expand_path, read_path
+from chronik._values.secret import read_secret, read_token
+from chronik._values.size import read_size
+from chronik._values.text import decode_text, read_text_file
 from tests.examples import examples
 
 seeded = settings(derandomize=True, max_examples=examples(60))

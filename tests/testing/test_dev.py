@@ -13,7 +13,7 @@ import pytest
 from admin_api.server import serve
 from benchmarks.ports import free_base
 from broker.node.node import run_node
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection.client import Client
 from cli.config import ConfigError, load, node_config
 from cli.hosts import read_hosts
 from tests.integration.dev import Dev

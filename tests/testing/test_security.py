@@ -9,7 +9,7 @@ from confluent_kafka import KafkaError, Producer
 from confluent_kafka.schema_registry import SchemaRegistryClient
 from kafka import KafkaProducer
 
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import UnreachableError
 from chronik.testing import Cluster, ClusterError, Schema
 

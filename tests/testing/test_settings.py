@@ -8,7 +8,7 @@ import warnings
 import pytest
 
 from benchmarks.ports import free_base
-from chronik._kafka.client.client import Client, parse_servers
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik.testing import Cluster, ClusterError, SettingWarning
 
 pytestmark = pytest.mark.filterwarnings("error::chronik.testing.SettingWarning")

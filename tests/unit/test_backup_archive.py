@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 
 from broker.backup.archive import LABELS, BackupError, Damaged, Manifest, OwnedArchive, manifest_name, moment
-from chronik._kafka.client.values.moment import read_moment_ms
+from chronik._values.moment import read_moment_ms
 from tests.buckets import MemoryBucket
 
 

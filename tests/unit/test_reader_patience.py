@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from chronik._kafka.client import consumer
+from chronik._kafka.client.administration.offsets import EARLIEST
+from chronik._kafka.client.consuming import reader as consumer
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.offsets import EARLIEST
 from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record

@@ -9,11 +9,11 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import cycle
 
-from chronik._kafka.client.offsets import Place, by_topic
+from chronik._kafka.client.partitions import TopicPartition, by_topic
 
 Subscriptions = Mapping[str, Collection[str]]
 """Topics by member id."""
-Assignor = Callable[[Subscriptions, Mapping[str, int]], dict[str, list[Place]]]
+Assignor = Callable[[Subscriptions, Mapping[str, int]], dict[str, list[TopicPartition]]]
 """Takes the number of partitions by topic, and returns the partitions by member id."""
 
 _HEAD = struct.Struct(">hi")
@@ -36,13 +36,13 @@ def read_subscription(data: bytes) -> Iterator[str]:
         return
 
 
-def write_assignment(places: Iterable[Place]) -> bytes:
-    topics = by_topic(places)
+def write_assignment(tps: Iterable[TopicPartition]) -> bytes:
+    topics = by_topic(tps)
     parts = [_write_name(name) + struct.pack(f">i{len(numbers)}i", len(numbers), *numbers) for name, numbers in topics.items()]
     return _HEAD.pack(0, len(topics)) + b"".join(parts) + _NO_USER_DATA
 
 
-def read_assignment(data: bytes) -> Iterator[Place]:
+def read_assignment(data: bytes) -> Iterator[TopicPartition]:
     """Ends at the first invalid byte: it comes from another client."""
     try:
         position = _HEAD.size
@@ -66,9 +66,9 @@ def _read_name(data: bytes, position: int) -> tuple[str, int]:
     return name.decode(), position + 2 + length
 
 
-def assign_ranges(subscriptions: Subscriptions, counts: Mapping[str, int]) -> dict[str, list[Place]]:
+def assign_ranges(subscriptions: Subscriptions, counts: Mapping[str, int]) -> dict[str, list[TopicPartition]]:
     """Each topic is cut into one range for each of its members. The first members get the longer ranges."""
-    assigned: dict[str, list[Place]] = {member: [] for member in subscriptions}
+    assigned: dict[str, list[TopicPartition]] = {member: [] for member in subscriptions}
     for topic, count in sorted(counts.items()):
         members = sorted(member for member, topics in subscriptions.items() if topic in topics)
         first = 0
@@ -79,9 +79,9 @@ def assign_ranges(subscriptions: Subscriptions, counts: Mapping[str, int]) -> di
     return assigned
 
 
-def assign_in_turns(subscriptions: Subscriptions, counts: Mapping[str, int]) -> dict[str, list[Place]]:
+def assign_in_turns(subscriptions: Subscriptions, counts: Mapping[str, int]) -> dict[str, list[TopicPartition]]:
     """The partitions of all topics go to the members in turn. A member misses its turn for a topic that it does not read."""
-    assigned: dict[str, list[Place]] = {member: [] for member in subscriptions}
+    assigned: dict[str, list[TopicPartition]] = {member: [] for member in subscriptions}
     turns = cycle(sorted(subscriptions))
     for topic in sorted(counts.keys() & set().union(*subscriptions.values())):
         for number in range(counts[topic]):

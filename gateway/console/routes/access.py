@@ -8,7 +8,7 @@ from fastapi import APIRouter, Response
 from pydantic import BaseModel, Field
 
 from broker.security.acls import CLUSTER_NAME
-from chronik._kafka.client import acls, quotas, users
+from chronik._kafka.client.administration import acls, quotas, users
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource

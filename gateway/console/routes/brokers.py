@@ -7,7 +7,7 @@ from typing import Literal
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
-from chronik._kafka.client import topics
+from chronik._kafka.client.administration import topics
 from gateway.console.visit import Changing, Int, Name, Reading, answer
 
 routes = APIRouter()

@@ -8,7 +8,7 @@ from fastapi import APIRouter, Query, Response
 from pydantic import BaseModel
 
 from broker.coordinator.groups.lag import LagStatus
-from chronik._kafka.client import groups, topics
+from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.security.acls import Resource
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 from gateway.node import ITSELF

@@ -8,10 +8,10 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
-from chronik._kafka.client import exact_json
-from chronik._kafka.client.client import Client
-from chronik._kafka.client.json_records import from_json
-from chronik._kafka.client.producer import Producer
+from chronik._formats import exact_json
+from chronik._formats.json_records import from_json
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.dead_letters import origin_of, unmarked
 from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed, schema_header

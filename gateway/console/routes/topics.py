@@ -9,8 +9,8 @@ from typing import Literal, NamedTuple
 from fastapi import APIRouter, Response
 from pydantic import BaseModel, Field
 
-from chronik._kafka.client import partitions, topics
-from chronik._kafka.client.offsets import LATEST, list_offsets
+from chronik._kafka.client.administration import partitions, topics
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.security.acls import Resource
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 

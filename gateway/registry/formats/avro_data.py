@@ -16,7 +16,7 @@ from typing import Any
 from fastavro.io.binary_decoder import BinaryDecoder
 from fastavro.io.binary_encoder import BinaryEncoder
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.registry.errors import DataError
 from gateway.registry.formats.api import Budget
 from gateway.registry.formats.avro_types import Names, Type, branches, name_of, resolve

@@ -17,7 +17,7 @@ from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7, specification_with
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.registry.errors import DataError, invalid_schema
 from gateway.registry.formats.api import Parsed, read_json, sorted_json
 from gateway.registry.formats.json_compatibility import Comparison, Node

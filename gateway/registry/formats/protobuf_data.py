@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.registry.errors import DataError
 from gateway.registry.formats.floats import exact_float, nearest_float
 from gateway.registry.formats.json_form import JsonForm

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from broker.security.acls import ANONYMOUS
-from chronik._kafka.client.client import Client
+from chronik._kafka.client.connection.client import Client
 from gateway.rest.bodies import PLAIN, Shape, answer, parse, read
 from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.threads import in_thread

@@ -9,7 +9,8 @@ from typing import Any, Literal, NamedTuple
 from msgspec import Struct
 from starlette.routing import Route
 
-from chronik._kafka.client import exact_json, topics
+from chronik._formats import exact_json
+from chronik._kafka.client.administration import topics
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from gateway.rest.errors import Code, RestError
 from gateway.rest.v3.calls import CLUSTER, Call, Path, Resource, only, route

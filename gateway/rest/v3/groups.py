@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from chronik._kafka.client import groups
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.administration.group_members import DEAD_VERSION, describe_members
 from chronik._kafka.client.errors import RefusedError, check
-from chronik._kafka.client.group_members import DEAD_VERSION, describe_members
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from gateway.rest.errors import Code, RestError

@@ -9,8 +9,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from starlette.responses import Response
 
-from chronik._kafka.client import offsets, topics
-from chronik._kafka.client.client import RETRY_S
+from chronik._kafka.client.administration import offsets, topics
+from chronik._kafka.client.connection.client import RETRY_S
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig
 from chronik._kafka.protocol._generated.metadata import MetadataResponsePartition, MetadataResponseTopic

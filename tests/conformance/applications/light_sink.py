@@ -2,7 +2,7 @@
 
 import time
 
-from chronik._kafka.client.connection import Connection
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
 from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse

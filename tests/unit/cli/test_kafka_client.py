@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from chronik._kafka.client.client import Client, parse_servers
-from chronik._kafka.client.connection import UnansweredError
+from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.connection import UnansweredError
 from chronik._kafka.client.errors import RefusedError, UnknownResultError, UnreachableError
 from chronik._kafka.errors import ErrorCode
 

@@ -9,8 +9,8 @@ import httpx
 import pytest
 from starlette.concurrency import run_in_threadpool
 
-from chronik._kafka.client.assignment import Polled
-from chronik._kafka.client.group_consumer import GroupConsumer
+from chronik._kafka.client.consuming.assignment import Polled
+from chronik._kafka.client.consuming.group_consumer import GroupConsumer
 from chronik._kafka.records.reader import Record
 from gateway.node import Caller
 from gateway.rest import consumers, instances, produce_v2, threads

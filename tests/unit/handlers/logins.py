@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chronik._kafka.client.login import Login, ScramClient, plain_token
+from chronik._kafka.client.connection.login import Login, ScramClient, plain_token
 from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest
 from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse

@@ -13,7 +13,7 @@ from broker.network.request import Request
 from broker.serving.authentication import FRAME_BYTES_MAX
 from broker.serving.mechanisms import plain
 from broker.settings import broker_settings
-from chronik._kafka.client.login import Login, ScramClient
+from chronik._kafka.client.connection.login import Login, ScramClient
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterRequest, DescribeClusterResponse

@@ -4,7 +4,7 @@ from base64 import b64encode
 
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.security.delegation import SECRET_KEY
-from chronik._kafka.client.login import Login
+from chronik._kafka.client.connection.login import Login
 from chronik._kafka.security.credentials import SHA_512
 from tests.unit.handlers.fakes import World
 from tests.unit.handlers.logins import log_in

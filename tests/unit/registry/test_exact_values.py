@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from chronik._kafka.client.exact_json import COMPACT, dumps, encode, loads
+from chronik._formats.exact_json import COMPACT, dumps, encode, loads
 from cli.ctl.output import yaml_lines
 from cli.ctl.records import LineParser
 from gateway.registry.errors import DataError

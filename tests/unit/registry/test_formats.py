@@ -10,7 +10,7 @@ import fastavro
 import pytest
 from jsonschema import Draft7Validator
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.registry.errors import DataError, RegistryError
 from gateway.registry.formats.parsing import sketch
 from gateway.registry.schema import Schema

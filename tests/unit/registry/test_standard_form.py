@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from chronik._kafka.client import exact_json
+from chronik._formats import exact_json
 from gateway.registry.errors import DataError
 from gateway.registry.formats.json_form import JsonForm
 from tests.unit.registry.harness import record

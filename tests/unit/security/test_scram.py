@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from broker.security.scram import LoginError, ScramExchange, parse_plain
-from chronik._kafka.client.login import Login, ScramClient
+from chronik._kafka.client.connection.login import Login, ScramClient
 from chronik._kafka.security.credentials import (
     MECHANISMS,
     PLAIN,

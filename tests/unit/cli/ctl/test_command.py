@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 import chronik
 from benchmarks.ports import free_ports
-from chronik._kafka.client.connection import UnsupportedApiError
+from chronik._kafka.client.connection.connection import UnsupportedApiError
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol.errors import ProtocolError

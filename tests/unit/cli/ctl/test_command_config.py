@@ -5,7 +5,7 @@ import ssl
 import pytest
 import typer
 
-from chronik._kafka.client.login import Login
+from chronik._kafka.client.connection.login import Login
 from cli.ctl.access import access_of
 from cli.ctl.app import app
 from cli.ctl.command import CommandError, session_of

@@ -13,7 +13,7 @@ from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
 from broker.node.apis import register_all
-from chronik._kafka.client.login import Access
+from chronik._kafka.client.connection.login import Access
 from cli.ctl.doctor_addresses import check_advertised
 from cli.ctl.findings import OK, PROBLEM, WARNING
 from tests.certificates import make_authority, make_certificate

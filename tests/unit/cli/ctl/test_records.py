@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as java_murmur2
 
-from chronik._kafka.client.json_records import to_json
-from chronik._kafka.client.producer import murmur2
-from chronik._kafka.client.values.lines import read_lines
+from chronik._formats.json_records import to_json
+from chronik._kafka.client.producing.producer import murmur2
 from chronik._kafka.records.reader import Record
+from chronik._values.lines import read_lines
 from cli.ctl.bench import percentile
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.records import LineParser, to_line

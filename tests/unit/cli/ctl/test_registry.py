@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from chronik._kafka.client.login import Access
+from chronik._kafka.client.connection.login import Access
 from cli.ctl.exits import CommandError
 from cli.ctl.registry import Registry
 from tests.certificates import make_authority, make_certificate

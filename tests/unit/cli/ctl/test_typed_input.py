@@ -9,8 +9,8 @@ from datetime import datetime
 
 import pytest
 
-from chronik._kafka.client.values import lines
 from chronik._kafka.records.reader import Record
+from chronik._values import lines
 from cli.ctl.access import access_of, new_password
 from cli.ctl.command import Answer, Session, execute
 from cli.ctl.contexts import Contexts, addresses_of

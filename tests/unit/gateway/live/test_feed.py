@@ -7,7 +7,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from chronik._kafka.client.consumer import Fetcher
+from chronik._kafka.client.consuming.reader import Fetcher
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
@@ -96,8 +96,8 @@ def test_each_partition_is_first_in_turn(monkeypatch: pytest.MonkeyPatch) -> Non
     """A broker fills its response in the order of the request. So busy partitions could hold back the others for ever."""
     offsets, client = {("a", 0): 0, ("a", 1): 0, ("b", 0): 0}, MagicMock(retry=lambda work: work())
     client.broker().finish().configure_mock(error_code=0, throttle_time_ms=0)
-    monkeypatch.setattr("chronik._kafka.client.consumer.leaders", lambda *_: {1: list(offsets)})
-    monkeypatch.setattr("chronik._kafka.client.consumer.selectors", MagicMock())
+    monkeypatch.setattr("chronik._kafka.client.consuming.reader.leaders", lambda *_: {1: list(offsets)})
+    monkeypatch.setattr("chronik._kafka.client.consuming.reader.selectors", MagicMock())
     fetcher = Fetcher(client)
     for _ in offsets:
         fetcher.fetch(offsets)

@@ -9,8 +9,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from chronik._formats.json_records import from_json
 from chronik._kafka.client.errors import RefusedError, UnknownResultError
-from chronik._kafka.client.json_records import from_json
 from chronik._kafka.errors import ErrorCode
 from gateway.live.session import CLOSE_LATER, Session, parse_subscription
 

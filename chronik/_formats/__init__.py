@@ -1,0 +1,1 @@
+"""Formats of the contents of records: JSON, and schemas from a registry."""

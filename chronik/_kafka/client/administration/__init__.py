@@ -1,0 +1,1 @@
+"""Requests that describe or change topics, groups, users and rights."""

@@ -1,0 +1,65 @@
+"""First, last and timed offsets of partitions, from their leaders."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
+
+EARLIEST, LATEST = -2, -1
+
+
+def leaders(client: Client, tps: Iterable[TopicPartition]) -> dict[int, list[TopicPartition]]:
+    """Partitions by the node that leads them. Raises RefusedError for a partition that does not exist or has no leader."""
+    wanted = sorted(set(tps))
+    topics = {topic.name: topic for topic in client.metadata({name for name, _ in wanted}).topics} if wanted else {}
+    partitions = {(name, one.partition_index): one for name, topic in topics.items() for one in topic.partitions}
+    found: dict[int, list[TopicPartition]] = {}
+    for name, number in wanted:
+        topic = topics[name]
+        check(topic.error_code, f"topic {name}")
+        partition = partitions.get((name, number))
+        if partition is None:
+            raise RefusedError(
+                f"partition {number} of topic {name}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"the topic has {len(topic.partitions)} partitions"
+            )
+        if partition.leader_id not in client.brokers:
+            raise RefusedError(f"partition {name}-{number}", ErrorCode.LEADER_NOT_AVAILABLE, "it has no leader; see which of its replicas are down")
+        found.setdefault(partition.leader_id, []).append((name, number))
+    return found
+
+
+def list_offsets(client: Client, wanted: Mapping[TopicPartition, int], isolation: int = 0) -> dict[TopicPartition, int]:
+    """Offsets by partition. `wanted`: EARLIEST, LATEST, or a time in ms: the first record from then on, -1 if there is none.
+
+    LATEST is the high watermark; with isolation 1 (read_committed) the last stable offset.
+    """
+
+    def attempt() -> dict[TopicPartition, int]:
+        found: dict[TopicPartition, int] = {}
+        for node, tps in leaders(client, wanted).items():
+            topics: dict[str, ListOffsetsTopic] = {}
+            for name, number in tps:
+                asked = ListOffsetsPartition(partition_index=number, timestamp=wanted[name, number])
+                topics.setdefault(name, ListOffsetsTopic(name=name)).partitions.append(asked)
+            answer = client.broker(node).ask(
+                ListOffsetsRequest(replica_id=-1, isolation_level=isolation, topics=list(topics.values())), ListOffsetsResponse
+            )
+            for topic in answer.topics:
+                for partition in topic.partitions:
+                    check(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")
+                    found[topic.name, partition.partition_index] = partition.offset
+        return found
+
+    return client.retry(attempt)
+
+
+def offsets_from_time(client: Client, tps: Iterable[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:
+    """Offset of the first record at `time_ms` or later; the end of the partition if there is none."""
+    found = list_offsets(client, dict.fromkeys(tps, time_ms))
+    ends = list_offsets(client, {tp: LATEST for tp, offset in found.items() if offset < 0})
+    return found | ends

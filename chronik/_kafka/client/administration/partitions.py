@@ -1,0 +1,40 @@
+"""Changes of single partitions."""
+
+from __future__ import annotations
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import check
+from chronik._kafka.protocol._generated import alter_partition_reassignments as reassignments
+from chronik._kafka.protocol._generated import delete_records as deletion
+
+
+def delete_records(client: Client, topic: str, offsets: dict[int, int]) -> None:
+    """Delete the records before an offset of each partition."""
+    left = dict(offsets)
+
+    def attempt() -> None:
+        leaders = {one.partition_index: one.leader_id for one in client.topic(topic).partitions}
+        for leader in sorted({leaders[number] for number in left}):
+            own = [deletion.DeleteRecordsPartition(partition_index=number, offset=left[number]) for number in left if leaders[number] == leader]
+            request = deletion.DeleteRecordsRequest(topics=[deletion.DeleteRecordsTopic(name=topic, partitions=own)], timeout_ms=client.timeout_ms)
+            for found in client.broker(leader).ask(request, deletion.DeleteRecordsResponse).topics[0].partitions:
+                check(found.error_code, f"delete records of {topic}-{found.partition_index}")
+                del left[found.partition_index]
+
+    client.retry(attempt)
+
+
+def move(client: Client, topic: str, partition: int, replicas: list[int]) -> None:
+    """Begin to move a partition to these nodes. The first is its preferred leader."""
+    wanted = reassignments.ReassignableTopic(
+        name=topic, partitions=[reassignments.ReassignablePartition(partition_index=partition, replicas=replicas)]
+    )
+    request = reassignments.AlterPartitionReassignmentsRequest(timeout_ms=client.timeout_ms, topics=[wanted])
+
+    def attempt() -> None:
+        response = client.controller().ask(request, reassignments.AlterPartitionReassignmentsResponse)
+        check(response.error_code, f"move {topic}-{partition}", response.error_message)
+        found = response.responses[0].partitions[0]
+        check(found.error_code, f"move {topic}-{partition}", found.error_message)
+
+    client.retry(attempt)

@@ -1,0 +1,55 @@
+"""The start offsets and the lag of share groups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import check
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
+from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
+
+
+class Position(NamedTuple):
+    """`offset`: of the first unfinished record. `lag`: the number of unfinished ones, None if the broker does not tell."""
+
+    offset: int
+    lag: int | None
+
+
+def positions(client: Client, group: str) -> dict[TopicPartition, Position]:
+    """Of the partitions that the group has begun to read."""
+    request = describe.DescribeShareGroupOffsetsRequest(groups=[describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=None)])
+
+    def attempt() -> dict[TopicPartition, Position]:
+        answer = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
+        check(answer.error_code, f"offsets of group {group}", answer.error_message)
+        found = {}
+        for topic in answer.topics:
+            for one in topic.partitions:
+                check(one.error_code, f"offset of group {group} for {topic.topic_name}-{one.partition_index}", one.error_message)
+                if one.start_offset >= 0:
+                    found[topic.topic_name, one.partition_index] = Position(one.start_offset, one.lag if one.lag >= 0 else None)
+        return found
+
+    return client.retry(attempt)
+
+
+def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int]) -> None:
+    """Let a group without members begin again at these offsets. Creates a missing group."""
+    topics: dict[str, alter.AlterShareGroupOffsetsRequestTopic] = {}
+    for (name, number), offset in offsets.items():
+        topic = topics.setdefault(name, alter.AlterShareGroupOffsetsRequestTopic(topic_name=name))
+        topic.partitions.append(alter.AlterShareGroupOffsetsRequestPartition(partition_index=number, start_offset=offset))
+    request = alter.AlterShareGroupOffsetsRequest(group_id=group, topics=list(topics.values()))
+
+    def attempt() -> None:
+        answer = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)
+        check(answer.error_code, f"change the offsets of group {group}", answer.error_message)
+        for result in answer.responses:
+            for one in result.partitions:
+                check(one.error_code, f"change the offset of group {group} for {result.topic_name}-{one.partition_index}", one.error_message)
+
+    client.retry(attempt)

@@ -1,0 +1,96 @@
+"""Runs the requests of a blocking client in the background, so that their owner can keep to a timeout while a broker is silent."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from typing import Any, TypeVar
+
+from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.wakeup import Wakeup
+from chronik._kafka.client.errors import RefusedError, is_temporary
+
+Result = TypeVar("Result")
+
+
+class BackgroundClient:
+    """A client with at most one job, which has a thread only while it runs. All methods are for the owner's thread.
+
+    A job touches none of the owner's state: `collect` gives its result to a callback, on the owner's thread. `wake` is set when a job ends.
+    """
+
+    def __init__(self, client: Client, wake: threading.Event | Wakeup) -> None:
+        self._client = client
+        self._wake = wake
+        self._job: tuple[Future[Any], Callable[[Any], None], Callable[[Exception], None]] | None = None
+        self._rests_until_s = 0.0
+
+    @property
+    def is_free(self) -> bool:
+        return self._job is None and time.monotonic() >= self._rests_until_s
+
+    def rest(self, seconds: float) -> None:
+        self._rests_until_s = time.monotonic() + seconds
+
+    def start(self, work: Callable[[Client], Result], done: Callable[[Result], None], failed: Callable[[Exception], None]) -> None:
+        assert self._job is None
+        future: Future[Result] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(self._attempt(work))
+            except Exception as error:  # noqa: BLE001 - the owner gets it
+                future.set_exception(error)
+            self._wake.set()
+
+        threading.Thread(target=run, name="kafka-request", daemon=True).start()
+        self._job = future, done, failed
+
+    def collect(self) -> None:
+        """Call the callback of the job, if that has ended."""
+        if self._job is None or not self._job[0].done():
+            return
+        future, done, failed = self._job
+        self._job = None
+        error = future.exception()
+        if isinstance(error, Exception):
+            self.rest(RETRY_S)
+            failed(error)
+        else:
+            done(future.result())
+
+    def finish(self) -> None:
+        """Wait for the job, and collect it."""
+        if self._job is not None:
+            wait([self._job[0]])
+            self.collect()
+
+    def run(self, work: Callable[[Client], Result], seconds: float) -> Result:
+        """Do `work` on this thread, after the job. Repeats it after temporary errors for `seconds`."""
+        end_s = time.monotonic() + seconds
+        self.finish()
+        while True:
+            try:
+                return self._attempt(work)
+            except Exception as error:
+                if not is_temporary(error) or time.monotonic() >= end_s:
+                    raise
+            time.sleep(RETRY_S)
+
+    def _attempt(self, work: Callable[[Client], Result]) -> Result:
+        try:
+            return work(self._client)
+        except Exception as error:
+            if not isinstance(error, RefusedError):
+                self._client.forget()  # a response may still be on its way
+            raise
+
+    def close(self) -> None:
+        """Does not wait for the job."""
+        if self._job is None:
+            self._client.close()
+        else:
+            self._job[0].add_done_callback(lambda _: self._client.close())
+            self._job = None

@@ -1,0 +1,141 @@
+"""One blocking connection to a Kafka broker: sends requests and decodes the responses, without retries."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from typing import Self
+
+from chronik._base.address import join_address
+from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.message import Message
+
+OPEN = Access()
+
+
+class UnansweredError(ConnectionError):
+    """The connection failed after the request was sent: nobody knows whether it was executed."""
+
+
+class UnsupportedApiError(Exception):
+    """The broker has no version of an API in common with this client."""
+
+
+class Connection:
+    """A context manager. Raises OSError when the broker cannot be reached, UnansweredError when it does not respond in `seconds`, RefusedError when
+    the login fails. `seconds` also holds while the broker throttles, because that can last an hour."""
+
+    def __init__(
+        self, host: str, port: int, seconds: float = 10.0, client_id: str = "kraft-ctl", access: Access = OPEN, connected: socket.socket | None = None
+    ) -> None:
+        """`connected`: a socket that already leads to the broker."""
+        self.address = join_address(host, port)
+        self._session = ClientSession(client_id)
+        self._login = access.login
+        self._socket = connected or socket.create_connection((host, port), seconds)
+        if connected is None:
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.has_timed_out = False
+        self._throttled_s = 0.0  # when the last request was sent
+        try:
+            if access.tls is not None:
+                self._socket = access.tls.wrap_socket(self._socket, server_hostname=host)
+            if access.login is not None:
+                self._log_in(access.login)
+        except BaseException:
+            self._socket.close()
+            raise
+
+    def _log_in(self, login: Login) -> None:
+        try:
+            for exchange in self._session.log_in(login):
+                self.send(*exchange)
+        except LoginRefusedError as error:
+            if error.offered is not None:
+                hint = f"{self.address} accepts {', '.join(error.offered)}; choose with --sasl-mechanism"
+                raise RefusedError(f"login with {login.mechanism}", error.code, hint) from None
+            raise RefusedError(f"login of user {login.user}" if login.user else "login with a token", error.code, error.message) from None
+
+    def fileno(self) -> int:
+        """For `select`: readable when a response arrives."""
+        return self._socket.fileno()
+
+    @property
+    def has_decrypted_bytes(self) -> bool:
+        """Whether a response has begun to arrive that `select` does not show."""
+        return isinstance(self._socket, ssl.SSLSocket) and self._socket.pending() > 0
+
+    @property
+    def renews_login(self) -> bool:
+        """Whether `start` is about to log in again. It can do that only when all responses have arrived."""
+        return self._login is not None and time.monotonic() >= self._session.renew_at_s
+
+    def ask(self, request: Message, response: type[Response], last: int = 32767) -> Response:
+        """Send `request` in the newest version that both sides know, at most `last`."""
+        return self.send(request, response, self.version(request, last))
+
+    def versions(self) -> dict[int, tuple[int, int]]:
+        """First and last version of each API of the broker."""
+        if not self._session.versions:
+            self.send(ApiVersionsRequest(), ApiVersionsResponse, 0)
+        return self._session.versions
+
+    def version(self, request: Message, last: int = 32767) -> int:
+        """The newest version of a request that both sides know, at most `last`. Raises UnsupportedApiError if there is none."""
+        self.versions()
+        if (version := self._session.version(request, 0, last)) is None:
+            raise UnsupportedApiError(f"the broker at {self.address} does not support the request {APIS[request.api_key].name} of this client")
+        return version
+
+    def send(self, request: Message, response: type[Response], version: int) -> Response:
+        """Send `request` in `version` and return the response."""
+        self.start(request, version)
+        return self.finish(response, version)
+
+    def start(self, request: Message, version: int, earlier: int = 0) -> None:
+        """Send a request; `finish` returns its response. `earlier`: the number of requests whose responses are still to come."""
+        if self._login is not None and self.renews_login and not earlier:
+            self._log_in(self._login)
+        self._throttled_s = self._session.throttled_s(time.monotonic())
+        try:
+            self._socket.sendall(self._session.encode(request, version))
+        except OSError as error:
+            raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
+
+    def finish(self, response: type[Response], version: int, later: int = 0) -> Response:
+        """Receive the next response. `later`: the number of requests that were started after its own."""
+        size = int.from_bytes(self._receive(4), "big")
+        if not 4 <= size <= RESPONSE_BYTES_MAX:
+            raise UnansweredError(f"{self.address} is not a Kafka broker, or expects TLS")
+        return self._session.decode(self._receive(size), response, version, time.monotonic(), later)
+
+    def _receive(self, size: int) -> bytes:
+        data = bytearray(size)
+        view, filled = memoryview(data), 0
+        while filled < size:
+            try:
+                count = self._socket.recv_into(view[filled:])
+            except TimeoutError as error:
+                self.has_timed_out = True
+                why = f"; a quota delays this client by {self._throttled_s:.1f} s" if self._throttled_s else ""
+                raise UnansweredError(f"{self.address} did not respond in {self._socket.gettimeout():g} s{why}") from error
+            except OSError as error:
+                raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
+            if not count:
+                raise UnansweredError(f"{self.address} closed the connection without a response; if it wants a login or TLS, see --user and --tls-ca")
+            filled += count
+        return bytes(data)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,1 @@
+"""Share groups: queues whose records are acknowledged one by one."""

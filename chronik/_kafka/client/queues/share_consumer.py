@@ -1,0 +1,156 @@
+"""A member of a share group for workers that prefetch, and whose jobs can take hours (docs/adr/0112).
+
+A thread of the operating system renews the locks, also under gevent, so they last while a job blocks everything else.
+Any thread may call the methods.
+"""
+
+from __future__ import annotations
+
+import _thread
+import logging
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.wakeup import Wakeup
+from chronik._kafka.client.queues.share_holdings import Holdings, Job
+from chronik._kafka.client.queues.share_membership import Prepare
+from chronik._kafka.client.queues.share_pump import SharePump
+from chronik._kafka.sharing import Verdict
+
+BEGIN_S = 1.0
+CLOSE_S = 10.0
+"""How long `close` tries to deliver the last verdicts."""
+
+
+def _native(name: str) -> Any:
+    """A function of `_thread` as it was before gevent replaced it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return getattr(_thread, name) if monkey is None else monkey.get_original("_thread", name)
+
+
+class ShareConsumer:
+    """`on_jobs` is called on any thread when `take` may have a job. `client` is only a pattern for the consumer's own clients.
+
+    The lock is reentrant, because a signal handler may stop the consumer. Nobody waits for anything while holding it.
+    """
+
+    def __init__(self, client: Client, group: str, prepare: Prepare, on_jobs: Callable[[], None], log: logging.Logger) -> None:
+        self._on_jobs = on_jobs
+        self._holdings = Holdings()
+        self._lock = _native("RLock")()
+        self._wakeup = Wakeup()
+        self._pump: SharePump | None = None
+        self._failure: BaseException | None = None
+        self._close_at_s: float | None = None
+        self._awaited: dict[Job, Any] = {}  # a native lock for each caller of `begin`
+        self._running = _native("allocate_lock")()
+        self._running.acquire()
+
+        def make_pump() -> SharePump:
+            return SharePump(client, group, prepare, self._holdings, self._lock, self._wakeup, on_jobs, self._notice_sent, log)
+
+        _native("start_new_thread")(self._run, (make_pump,))
+
+    def subscribe(self, topics: Iterable[str]) -> None:
+        """Jobs that were taken stay locked, also if their topic is left out."""
+        with self._lock:
+            self._holdings.subscribe(frozenset(topics), time.monotonic())
+        self._wakeup.set()
+
+    def limit(self, prefetch: int) -> None:
+        """Hold at most so many jobs that are not settled."""
+        with self._lock:
+            self._holdings.prefetch = prefetch
+        self._wakeup.set()
+        self._maybe_offer()
+
+    @property
+    def taken_count(self) -> int:
+        return self._holdings.taken_count
+
+    def take(self) -> Job | None:
+        """Does not wait. Raises ConnectionError if the thread has failed."""
+        if self._failure is not None:
+            raise ConnectionError(f"the thread of the share consumer has failed: {self._failure!r}") from self._failure
+        with self._lock:
+            was_away = self._holdings.is_owner_away
+            job = self._holdings.take()
+        if was_away:
+            self._wakeup.set()
+        return job
+
+    def begin(self, job: Job) -> None:
+        """Count this delivery as an attempt. Waits up to `BEGIN_S` until the request is sent, because the job may kill the process at once."""
+        if job.delivery == 1:
+            return  # it counts anyway
+        sent = _native("allocate_lock")()
+        sent.acquire()
+        with self._lock:
+            self._holdings.begin(job, time.monotonic())
+            if not self._holdings.is_due(job):
+                return
+            self._awaited[job] = sent
+        self._wakeup.set()
+        sent.acquire(timeout=BEGIN_S)
+        with self._lock:
+            self._awaited.pop(job, None)
+
+    def settle(self, job: Job, verdict: Verdict) -> None:
+        """Accept, release or reject a job. The leader hears of it soon after."""
+        with self._lock:
+            is_news = self._holdings.settle(job, verdict, time.monotonic())
+        if is_news:
+            self._wakeup.set()
+        self._maybe_offer()
+
+    def close(self) -> None:
+        """Deliver the verdicts, give back all other jobs, and leave the group."""
+        self._close_at_s = time.monotonic() + CLOSE_S
+        self.subscribe(())
+        self._running.acquire(timeout=2 * CLOSE_S)
+        self._wakeup.close()
+
+    def abandon(self) -> None:
+        """For the child of a fork, which has no thread. Its copies of the sockets would keep the locks of a killed parent."""
+        descriptors = [] if self._pump is None else self._pump.descriptors()
+        with open(os.devnull, "rb") as nothing:
+            for descriptor in descriptors:
+                with suppress(OSError):
+                    os.dup2(nothing.fileno(), descriptor, inheritable=False)  # the socket object still closes this number later
+
+    def _maybe_offer(self) -> None:
+        if self._holdings.has_waiting:
+            self._on_jobs()
+
+    # The thread
+
+    def _run(self, make_pump: Callable[[], SharePump]) -> None:
+        try:
+            self._pump = make_pump()
+            try:
+                while not self._is_done():
+                    self._pump.step()
+            finally:
+                self._pump.close()
+        except Exception as error:  # noqa: BLE001 - `take` raises it
+            self._failure = error
+            self._on_jobs()
+        finally:
+            self._running.release()
+
+    def _is_done(self) -> bool:
+        if self._close_at_s is None:
+            return False
+        with self._lock:
+            return not self._holdings.has_unconfirmed() or time.monotonic() >= self._close_at_s
+
+    def _notice_sent(self) -> None:
+        if self._awaited:
+            with self._lock:
+                for job in [one for one in self._awaited if not self._holdings.is_due(one)]:
+                    self._awaited.pop(job).release()

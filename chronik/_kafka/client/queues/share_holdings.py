@@ -1,0 +1,228 @@
+"""The records that one member of a share group holds, and what their leaders have yet to hear about them. Pure; times are in seconds."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+
+from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import Verdict
+
+GATHER_S = 0.025
+"""An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
+SURPLUS_S = 2.0
+"""A record that the owner has not taken after this time goes back, for other members."""
+SUSPECT_DELIVERY = 4
+"""From this delivery on, records are taken one at a time. So one that kills its worker uses up no other record's last attempts."""
+
+
+class TopicIdPartition(NamedTuple):
+    """A partition. A topic that is created again has another id."""
+
+    topic: str
+    topic_id: bytes
+    number: int
+
+
+@dataclass(eq=False, slots=True)
+class Job:
+    """A delivered record. `verdict`: what the leader hears next.
+
+    `is_doubtful`: it was in a refused request, and is now sent alone. `is_repeated`: its final verdict may have arrived before.
+    """
+
+    source: TopicIdPartition
+    record: Record
+    delivery: int
+    arrived_s: float
+    verdict: Verdict = Verdict.RENEW
+    is_doubtful: bool = False
+    is_repeated: bool = False
+
+
+class Holdings:
+    """`_locked`: all jobs until their leader has confirmed a final verdict. `_taken`: those that the owner has and has not settled.
+
+    `_fresh`, `_suspects`: those that the owner has not taken. `_due`: those whose verdict is to be sent, at the time in `due_at`.
+    """
+
+    def __init__(self) -> None:
+        self.prefetch = 1
+        self.topics: frozenset[str] = frozenset()
+        self.due_at: dict[TopicIdPartition, float] = {}
+        self._due: dict[TopicIdPartition, dict[Job, None]] = {}
+        self._locked: dict[tuple[TopicIdPartition, int], Job] = {}
+        self._fresh: deque[Job] = deque()
+        self._suspects: deque[Job] = deque()
+        self._taken: set[Job] = set()
+        self._last_suspect: Job | None = None
+        self._is_owner_away = False
+        self._gathers_until_s = 0.0
+
+    # The owner
+
+    def subscribe(self, topics: frozenset[str], now_s: float) -> None:
+        self.topics = topics
+        self._release([job for job in (*self._fresh, *self._suspects) if job.source.topic not in topics], now_s)
+
+    def take(self) -> Job | None:
+        """The next job, unless the owner has `prefetch` of them."""
+        self._is_owner_away = False
+        if len(self._taken) >= self.prefetch:
+            return None
+        if self._suspects and self._last_suspect not in self._taken:
+            job = self._last_suspect = self._suspects.popleft()
+        elif self._fresh:
+            job = self._fresh.popleft()
+        else:
+            return None
+        self._taken.add(job)
+        return job
+
+    def begin(self, job: Job, now_s: float) -> None:
+        if job.verdict == Verdict.RENEW:
+            job.verdict = Verdict.BEGIN
+        self._send(job, now_s)
+
+    def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
+        """Returns whether a request is due earlier than before."""
+        was_due = job.source in self.due_at
+        was_half_empty = self.is_half_empty
+        self._taken.discard(job)
+        job.verdict = verdict
+        self._send(job, max(now_s, self._gathers_until_s))
+        return not was_due or (self.is_half_empty and not was_half_empty)
+
+    @property
+    def taken_count(self) -> int:
+        return len(self._taken)
+
+    @property
+    def is_owner_away(self) -> bool:
+        """It has left jobs waiting, and has not called `take` since."""
+        return self._is_owner_away
+
+    @property
+    def has_waiting(self) -> bool:
+        return bool(self._fresh or self._suspects)
+
+    # The leaders
+
+    @property
+    def room(self) -> int:
+        """How many records may be fetched."""
+        if self._is_owner_away:
+            return 0
+        return self.prefetch - len(self._taken) - len(self._fresh)
+
+    @property
+    def is_half_empty(self) -> bool:
+        """From then on, a fetch does not wait for further acknowledgements."""
+        return 2 * self.room >= self.prefetch
+
+    def sources(self) -> set[TopicIdPartition]:
+        return {source for source, _ in self._locked}
+
+    def has_unconfirmed(self) -> bool:
+        return any(not job.verdict.keeps_lock for job in self._locked.values())
+
+    def is_due(self, job: Job) -> bool:
+        return job in self._due.get(job.source, ())
+
+    def add(self, job: Job, now_s: float) -> None:
+        """A record has arrived. If it is here already, its lock was lost and has come back."""
+        key = job.source, job.record.offset
+        known = self._locked.get(key)
+        if known is not None and known.verdict != Verdict.RELEASE:
+            self._send(known, now_s)
+            return
+        if known is not None:
+            self.forget(known)
+        self._locked[key] = job
+        if job.verdict.keeps_lock and job.source.topic not in self.topics:
+            job.verdict = Verdict.RELEASE
+        if not job.verdict.keeps_lock:
+            self._send(job, now_s)
+        elif job.delivery >= SUSPECT_DELIVERY:
+            self._suspects.append(job)
+        else:
+            self._fresh.append(job)
+
+    def next_due_s(self, sources: Collection[TopicIdPartition]) -> float:
+        return min((at_s for source, at_s in self.due_at.items() if source in sources), default=inf)
+
+    def pop_due(self, sources: Collection[TopicIdPartition], now_s: float) -> list[Job]:
+        self._gathers_until_s = now_s + GATHER_S
+        jobs: list[Job] = []
+        for source in [one for one in self._due if one in sources]:
+            jobs += self._due.pop(source)
+            del self.due_at[source]
+        return jobs
+
+    def renew(self, now_s: float) -> None:
+        """Make all locks due, and give back the jobs that have waited too long."""
+        surplus = [job for job in (*self._fresh, *self._suspects) if now_s - job.arrived_s >= SURPLUS_S]
+        if surplus:
+            self._is_owner_away = True
+            self._release(surplus, now_s)
+        for job in self._locked.values():
+            if job.verdict.keeps_lock:
+                self._send(job, now_s)
+
+    def repeat(self, jobs: Iterable[Job], now_s: float) -> None:
+        """Their verdicts may or may not have arrived."""
+        for job in jobs:
+            job.is_repeated = not job.verdict.keeps_lock
+            self._send(job, now_s)
+
+    def repeat_all(self, sources: Collection[TopicIdPartition], now_s: float) -> None:
+        self.repeat([job for job in self._locked.values() if job.source in sources], now_s)
+
+    def doubt(self, jobs: Iterable[Job], now_s: float) -> None:
+        """One of them has lost its lock, and the leader has refused them all."""
+        for job in jobs:
+            job.is_doubtful = True
+            self._send(job, now_s)
+
+    def lose(self, job: Job) -> bool:
+        """The member no longer holds it. Returns whether that is news, and the owner has had the job."""
+        if not self._holds(job):
+            return False
+        self.forget(job)
+        for waiting in (self._fresh, self._suspects):
+            if job in waiting:
+                waiting.remove(job)
+                return False
+        return job.verdict != Verdict.RELEASE and not job.is_repeated
+
+    def lose_all(self, source: TopicIdPartition) -> None:
+        for job in [one for one in self._locked.values() if one.source == source]:
+            self.lose(job)
+
+    def forget(self, job: Job) -> None:
+        """Its leader needs to hear no more of it."""
+        if self._holds(job):
+            del self._locked[job.source, job.record.offset]
+        due = self._due.get(job.source)
+        if due is not None:
+            due.pop(job, None)
+            if not due:
+                del self._due[job.source], self.due_at[job.source]
+
+    def _holds(self, job: Job) -> bool:
+        return self._locked.get((job.source, job.record.offset)) is job
+
+    def _release(self, jobs: list[Job], now_s: float) -> None:
+        for job in jobs:
+            job.verdict = Verdict.RELEASE
+            self._send(job, now_s)
+        self._fresh = deque(job for job in self._fresh if job.verdict.keeps_lock)
+        self._suspects = deque(job for job in self._suspects if job.verdict.keeps_lock)
+
+    def _send(self, job: Job, at_s: float) -> None:
+        if self._holds(job):
+            self._due.setdefault(job.source, {})[job] = None
+            self.due_at[job.source] = min(at_s, self.due_at.get(job.source, inf))

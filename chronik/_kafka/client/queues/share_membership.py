@@ -1,0 +1,152 @@
+"""Keeps a member in its share group, and finds the leaders of its partitions. Its requests run in the background, so it never blocks.
+
+The member reads all partitions of its topics, whatever the coordinator assigns. So it also works while the coordinator is away or the group is full.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from chronik._kafka.client.connection.background import BackgroundClient
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.metadata import MetadataSnapshot, read_layout
+from chronik._kafka.client.connection.wakeup import Wakeup
+from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.client.queues.share_holdings import TopicIdPartition
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+
+JOIN, LEAVE = 0, -1
+REFRESH_S = 5.0
+RETRY_S = 0.5
+
+Prepare = Callable[[Client, Mapping[str, bytes | None]], None]
+"""Runs before each heartbeat, with the id of each subscribed topic, or None for a missing one. A new id is read only after it has succeeded."""
+
+
+class Leader(NamedTuple):
+    node: int
+    epoch: int
+
+
+class ShareMembership:
+    """`leaders`: the last known one of each partition. `readable`: ids of the topics that may be fetched. `changes` grows when either changes."""
+
+    def __init__(self, client: Client, group: str, member: str, prepare: Prepare, wakeup: Wakeup, report: Callable[[Exception], None]) -> None:
+        self.leaders: dict[TopicIdPartition, Leader] = {}
+        self.addresses: dict[int, tuple[str, int]] = {}
+        self.readable: frozenset[bytes] = frozenset()
+        self.changes = 0
+        self._group = group
+        self._member = member
+        self._prepare = prepare
+        self._report = report
+        self._finding = BackgroundClient(client.another(), wakeup)
+        self._beating = BackgroundClient(client.another(), wakeup)
+        self._topics: frozenset[str] = frozenset()
+        self._ids: dict[str, bytes | None] = {}
+        self._epoch = JOIN  # only the jobs of `_beating` use it
+        self._find_at_s = 0.0
+        self._beat_at_s = 0.0
+
+    def doubt_leaders(self) -> None:
+        self._find_at_s = 0.0
+
+    def is_busy(self, now_s: float) -> bool:
+        """Whether a request is due that has to wait for the one before."""
+        return now_s >= min(self._find_at_s, self._beat_at_s)
+
+    def step(self, topics: frozenset[str], now_s: float) -> None:
+        """`topics`: the subscription."""
+        self._finding.collect()
+        self._beating.collect()
+        if topics != self._topics:
+            self._topics = topics
+            self._find_at_s = 0.0
+        if now_s >= self._find_at_s and self._finding.is_free:
+            self._find_at_s = now_s + REFRESH_S
+            names = topics | {source.topic for source in self.leaders}
+            self._finding.start(partial(read_layout, names=names), partial(self._found, topics), self._not_found)
+        if now_s >= self._beat_at_s and self._beating.is_free:
+            self._beat_at_s = now_s + REFRESH_S
+            self._beating.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
+
+    # Leaders
+
+    def _found(self, topics: frozenset[str], metadata: MetadataSnapshot) -> None:
+        before = dict(self.leaders)
+        self.addresses |= metadata.brokers
+        for source in before:
+            is_replaced = metadata.topic_id(source.topic) not in (None, source.topic_id)
+            if is_replaced:
+                del self.leaders[source]
+        for name, topic in metadata.topics.items():
+            for partition in topic.partitions:
+                self._maybe_follow(
+                    TopicIdPartition(name, topic.topic_id, partition.partition_index), Leader(partition.leader_id, partition.leader_epoch)
+                )
+        self.changes += self.leaders != before
+        ids = {name: metadata.topic_id(name) for name in topics}
+        if ids != self._ids:
+            self._ids = ids
+            self._beat_at_s = 0.0
+        is_whole = None not in ids.values() and len(metadata.leaders) == sum(map(metadata.count, metadata.topics))
+        if not is_whole:
+            self._find_at_s = min(self._find_at_s, time.monotonic() + RETRY_S)
+
+    def _maybe_follow(self, source: TopicIdPartition, leader: Leader) -> None:
+        """A broker may tell of an earlier leader. Leaving the present one would end the locks."""
+        known = self.leaders.get(source)
+        if leader.node in self.addresses and (known is None or leader.epoch >= known.epoch):
+            self.leaders[source] = leader
+
+    def _not_found(self, error: Exception) -> None:
+        self._report(error)
+        self._find_at_s = 0.0
+
+    # Heartbeats
+
+    def _beat(self, ids: Mapping[str, bytes | None], client: Client) -> Exception | None:
+        """Returns the error of the heartbeat, and raises that of the preparation."""
+        if ids:
+            self._prepare(client, ids)
+        try:
+            client.retry(partial(self._heartbeat, client, sorted(ids)))
+        except (RefusedError, UnreachableError) as error:
+            return error
+        return None
+
+    def _heartbeat(self, client: Client, topics: list[str]) -> None:
+        if not topics and self._epoch == JOIN:
+            return
+        epoch = self._epoch if topics else LEAVE
+        request = ShareGroupHeartbeatRequest(group_id=self._group, member_id=self._member, member_epoch=epoch, subscribed_topic_names=topics)
+        answer = client.coordinator(self._group).ask(request, ShareGroupHeartbeatResponse)
+        if answer.error_code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH) and epoch != JOIN:
+            self._epoch = JOIN
+            self._heartbeat(client, topics)
+        elif answer.error_code != ErrorCode.GROUP_MAX_SIZE_REACHED:
+            check(answer.error_code, f"heartbeat of group {self._group}", answer.error_message)
+            self._epoch = max(answer.member_epoch, JOIN)
+
+    def _beaten(self, ids: Mapping[str, bytes | None], error: Exception | None) -> None:
+        readable = frozenset(one for one in ids.values() if one is not None)
+        self.changes += readable != self.readable
+        self.readable = readable
+        if error is not None:
+            self._not_beaten(error)
+
+    def _not_beaten(self, error: Exception) -> None:
+        self._report(error)
+        self._beat_at_s = min(self._beat_at_s, time.monotonic() + RETRY_S)
+
+    def close(self) -> None:
+        """Leave the group. If that fails, the coordinator removes the member after its session timeout."""
+        with suppress(RefusedError, UnreachableError, OSError):
+            self._beating.run(partial(self._heartbeat, topics=[]), 0)
+        self._beating.close()
+        self._finding.close()

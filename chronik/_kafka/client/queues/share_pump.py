@@ -1,0 +1,305 @@
+"""The background loop of a share consumer: fetches records, sends verdicts, renews locks, and follows the leaders.
+
+It owns all sockets, and touches the holdings only under their lock. No failure of a broker ends it: it reports the error and tries again.
+"""
+
+from __future__ import annotations
+
+import logging
+import selectors
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from math import inf
+from uuid import uuid4
+
+from chronik._kafka.client.connection.background import BackgroundClient
+from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.wakeup import Wakeup
+from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary, without_flags
+from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
+from chronik._kafka.client.queues.share_membership import Prepare, ShareMembership
+from chronik._kafka.client.queues.share_session import Acknowledgement, Outcome, ShareSession
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.sharing import RECLAIM_MS, Verdict
+
+RENEW_S = RECLAIM_MS / 4000
+"""Far more often than locks expire: a renewal also finds out that the leader has changed, in time to reclaim the locks."""
+DOUBT_S, SILENCE_S = 1.5, 30.0
+"""Without a response for so long, the member looks for another leader, and then gives the connection up."""
+WARN_EVERY_S = 30.0
+QUIET_S = 5.0
+"""Temporary errors are reported when they have lasted this long."""
+
+
+class _Link:
+    """The way to one leader. `sources`: the partitions of interest that it leads. `fetched`: those of them that are subscribed."""
+
+    def __init__(self, background: BackgroundClient) -> None:
+        self.background = background
+        self.session: ShareSession | None = None
+        self.sources: frozenset[TopicIdPartition] = frozenset()
+        self.fetched: frozenset[TopicIdPartition] = frozenset()
+
+
+class SharePump:
+    """`wakeup` wakes it. It calls `on_jobs` when the owner should call `take`, and `on_sent` when verdicts have been sent."""
+
+    def __init__(
+        self,
+        client: Client,
+        group: str,
+        prepare: Prepare,
+        holdings: Holdings,
+        lock: AbstractContextManager[object],
+        wakeup: Wakeup,
+        on_jobs: Callable[[], None],
+        on_sent: Callable[[], None],
+        log: logging.Logger,
+    ) -> None:
+        self._client = client
+        self._group = group
+        self._member = str(uuid4())
+        self._holdings = holdings
+        self._lock = lock
+        self._wakeup = wakeup
+        self._on_jobs = on_jobs
+        self._on_sent = on_sent
+        self._log = log
+        self._membership = ShareMembership(client, group, self._member, prepare, wakeup, self._report)
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(wakeup, selectors.EVENT_READ)
+        self._links: dict[int, _Link] = {}
+        self._planned: tuple[int, frozenset[str]] | None = None
+        self._renew_at_s = 0.0
+        self._knows_begin = True
+        self._warn_at_s: dict[str, float] = {}
+        self._troubled_s = (0.0, 0.0)
+
+    def descriptors(self) -> list[int]:
+        """Of the connections whose end gives the locks back."""
+        return [link.session.connection.fileno() for link in list(self._links.values()) if link.session is not None]
+
+    def step(self) -> None:
+        """Send what is due, then wait for responses or a wakeup."""
+        now_s = time.monotonic()
+        topics = self._holdings.topics
+        self._membership.step(topics, now_s)
+        if now_s >= self._renew_at_s:
+            self._renew(now_s)
+        if self._planned != (self._membership.changes, topics):
+            self._plan(topics, now_s)
+        wake_at_s = now_s + RETRY_S if self._membership.is_busy(now_s) else self._renew_at_s
+        for node, link in self._links.items():
+            wake_at_s = min(wake_at_s, self._guarded(link, partial(self._serve, node, link, now_s)))
+        for key, _ in self._selector.select(max(wake_at_s - time.monotonic(), 0)):
+            if key.data is None:
+                self._wakeup.wait(0)
+            else:
+                self._guarded(key.data, partial(self._receive, key.data))
+
+    def close(self) -> None:
+        for link in self._links.values():
+            if link.session is not None:
+                with suppress(OSError, RefusedError):
+                    link.session.end()
+            link.background.close()
+        self._links = {}
+        self._selector.close()
+        self._membership.close()
+
+    # Leaders
+
+    def _renew(self, now_s: float) -> None:
+        self._renew_at_s = now_s + RENEW_S
+        self._planned = None  # partitions that are no longer subscribed may have no jobs left
+        with self._lock:
+            self._holdings.renew(now_s)
+        if self._holdings.is_owner_away:
+            self._on_jobs()
+        for link in self._links.values():
+            silence_s = 0.0 if link.session is None else link.session.silence_s(now_s)
+            if silence_s > SILENCE_S:
+                self._fail(link, UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
+            elif silence_s > DOUBT_S:
+                self._membership.doubt_leaders()
+
+    def _plan(self, topics: frozenset[str], now_s: float) -> None:
+        """Give each leader of a partition of interest a link."""
+        membership = self._membership
+        self._planned = membership.changes, topics
+        with self._lock:
+            held = self._holdings.sources()
+            for source in held - membership.leaders.keys():
+                self._holdings.lose_all(source)  # its topic was deleted
+        fetched = {source for source in membership.leaders if source.topic in topics and source.topic_id in membership.readable}
+        led: dict[int, set[TopicIdPartition]] = {}
+        for source in fetched | (held & membership.leaders.keys()):
+            led.setdefault(membership.leaders[source].node, set()).add(source)
+        for node in self._links.keys() - led.keys():
+            link = self._links.pop(node)
+            self._disconnect(link)
+            link.background.close()
+        for node, sources in led.items():
+            if node not in self._links:
+                self._links[node] = _Link(BackgroundClient(self._client.another(), self._wakeup))
+            link = self._links[node]
+            with self._lock:
+                self._holdings.repeat_all(sources - link.sources, now_s)
+            link.sources = frozenset(sources)
+            link.fetched = frozenset(sources & fetched)
+
+    def _connect(self, node: int, link: _Link) -> None:
+        address = self._membership.addresses[node]
+
+        def connect(client: Client) -> Connection:
+            client.forget()
+            client.brokers[node] = address
+            return client.broker(node)
+
+        def connected(connection: Connection) -> None:
+            link.session = ShareSession(connection, self._group, self._member)
+            self._selector.register(connection, selectors.EVENT_READ, link)
+            with self._lock:
+                self._holdings.repeat_all(link.sources, time.monotonic())
+
+        link.background.start(connect, connected, partial(self._fail, link))
+
+    def _disconnect(self, link: _Link) -> None:
+        if link.session is not None:
+            self._selector.unregister(link.session.connection)
+            link.session.connection.close()
+            link.session = None
+
+    def _fail(self, link: _Link, error: Exception) -> None:
+        if link.session is not None:
+            self._log.info("The connection to a leader of group %s is lost: %s", self._group, error)
+        self._report(error)
+        self._disconnect(link)
+        link.background.rest(RETRY_S)
+        self._membership.doubt_leaders()
+
+    def _guarded(self, link: _Link, work: Callable[[], float]) -> float:
+        try:
+            return work()
+        except (OSError, RefusedError, UnreachableError) as error:
+            self._fail(link, error)
+            return time.monotonic() + RETRY_S
+
+    # Requests
+
+    def _serve(self, node: int, link: _Link, now_s: float) -> float:
+        """Send the requests that are due. Returns when to look again."""
+        link.background.collect()
+        session = link.session
+        if session is None and link.background.is_free:
+            self._connect(node, link)
+        if session is None or not session.is_ready(now_s):
+            return now_s + RETRY_S
+        with self._lock:
+            asked = self._portion(link, session)
+            due_s = self._holdings.next_due_s(link.sources)
+            fetches_now = asked and (due_s == inf or self._holdings.is_half_empty)
+            if not fetches_now and now_s < due_s:
+                return due_s
+            due = self._holdings.pop_due(link.sources, now_s) if now_s >= due_s else []
+            acks = [(job, self._verdict(job)) for job in due]
+        together = [one for one in acks if not one[0].is_doubtful]
+        for one in acks:
+            if one[0].is_doubtful:
+                session.acknowledge([one])
+        fit_into_fetch = all(job.source in link.fetched and not verdict.keeps_lock for job, verdict in together)
+        if together and not (asked and fit_into_fetch):
+            session.acknowledge(together)
+            together = []
+        if asked:
+            session.fetch(link.fetched, asked, together)
+        if acks:
+            self._on_sent()
+        return self._renew_at_s if acks else due_s
+
+    def _verdict(self, job: Job) -> Verdict:
+        return Verdict.RENEW if job.verdict == Verdict.BEGIN and not self._knows_begin else job.verdict
+
+    def _portion(self, link: _Link, session: ShareSession) -> int:
+        """How many records to ask for. Leaders that have records share the room, and the others are asked for one."""
+        room = self._holdings.room
+        if room <= 0 or session.is_fetching or not link.fetched:
+            return 0
+        if len(self._links) == 1:
+            return room
+        if session.is_idle:
+            return 1
+        busy = sum(one.session is not None and not one.session.is_idle for one in self._links.values())
+        return max(room // busy, 1)
+
+    # Responses
+
+    def _receive(self, link: _Link) -> float:
+        session = link.session
+        while session is not None:
+            answer = session.receive()
+            now_s = time.monotonic()
+            for outcome in answer.outcomes:
+                self._conclude(session, outcome, now_s)
+            for problem in answer.problems:
+                self._rest(session, problem, now_s)
+            if answer.jobs:
+                with self._lock:
+                    for job in answer.jobs:
+                        self._holdings.add(job, now_s)
+                self._on_jobs()
+            if not session.connection.has_decrypted_bytes:
+                break
+        return 0.0
+
+    def _conclude(self, session: ShareSession, outcome: Outcome, now_s: float) -> None:
+        acks, error = outcome
+        if error is None:
+            self._confirm(acks)
+            return
+        jobs = [job for job, _ in acks]
+        is_gone = error.code in (ErrorCode.INVALID_RECORD_STATE, ErrorCode.UNKNOWN_TOPIC_ID)
+        if is_gone and len(jobs) > 1:
+            with self._lock:
+                self._holdings.doubt(jobs, now_s)
+        elif is_gone:
+            with self._lock:
+                may_run_twice = self._holdings.lose(jobs[0])
+            if may_run_twice:
+                self._log.warning("A lock was lost, so another worker may get the same record: %s", error)
+        else:
+            if error.code == ErrorCode.INVALID_REQUEST:
+                self._knows_begin = False  # the leader runs 0.3.0
+            with self._lock:
+                self._holdings.repeat(jobs, now_s)
+            self._rest(session, error, now_s)
+
+    def _confirm(self, acks: list[Acknowledgement]) -> None:
+        with self._lock:
+            for job, verdict in acks:
+                job.is_doubtful = False
+                if not verdict.keeps_lock:
+                    self._holdings.forget(job)
+
+    def _rest(self, session: ShareSession, error: RefusedError, now_s: float) -> None:
+        session.rests_until_s = now_s + RETRY_S
+        self._membership.doubt_leaders()
+        self._report(error)
+
+    def _report(self, error: Exception) -> None:
+        """Warn of each error at most every `WARN_EVERY_S`, and not of an election that ends soon."""
+        now_s = time.monotonic()
+        first_s, last_s = self._troubled_s
+        if now_s - last_s > QUIET_S:
+            first_s = now_s
+        self._troubled_s = first_s, now_s
+        if is_temporary(error) and now_s - first_s < QUIET_S:
+            self._log.debug("%s", error)
+            return
+        self._warn_at_s = {text: at_s for text, at_s in self._warn_at_s.items() if at_s > now_s}
+        if str(error) not in self._warn_at_s:
+            self._warn_at_s[str(error)] = now_s + WARN_EVERY_S
+            self._log.warning("%s. Trying again", without_flags(error).rstrip("."))

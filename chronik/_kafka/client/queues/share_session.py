@@ -1,0 +1,190 @@
+"""A share session with one leader. Requests are pipelined, so that acknowledgements pass a fetch that waits for records."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.queues.share_holdings import Job, TopicIdPartition
+from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
+from chronik._kafka.records.reader import Record, RecordError, read_batches
+from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, Verdict
+
+VERSION = 2
+"""The first that renews locks."""
+WAIT_MS = 500
+RESPONSE_BYTES = 4 << 20
+
+Acknowledgement = tuple[Job, Verdict]
+"""A job, and the verdict that was sent for it."""
+
+
+class Outcome(NamedTuple):
+    """Of the acknowledgements of one partition. They succeed or fail together."""
+
+    acks: list[Acknowledgement]
+    error: RefusedError | None
+
+
+class Answer(NamedTuple):
+    outcomes: list[Outcome]
+    jobs: list[Job]
+    problems: list[RefusedError]
+
+
+class _Sent(NamedTuple):
+    response: type[share_fetch.ShareFetchResponse] | type[share_acknowledge.ShareAcknowledgeResponse]
+    acks: dict[TopicIdPartition, list[Acknowledgement]]
+    asked: int
+    at_s: float
+
+
+class ShareSession:
+    """All methods raise what `Connection` raises; the session is then unusable.
+
+    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
+    """
+
+    def __init__(self, connection: Connection, group: str, member: str) -> None:
+        self.connection = connection
+        self.is_fetching = False
+        self.is_idle = False
+        self.rests_until_s = 0.0
+        self._group = group
+        self._member = member
+        self._epoch = OPEN
+        self._sent: deque[_Sent] = deque()
+        self._fetched: frozenset[TopicIdPartition] = frozenset()
+        self._sources: dict[tuple[bytes, int], TopicIdPartition] = {}
+        self.fetch(frozenset(), 0, [])  # the request that opens a session may not acknowledge
+
+    def is_ready(self, now_s: float) -> bool:
+        """Whether requests may be sent."""
+        awaits_login = bool(self._sent) and self.connection.renews_login
+        return now_s >= self.rests_until_s and not awaits_login
+
+    def silence_s(self, now_s: float) -> float:
+        """For how long the oldest request has had no response."""
+        return now_s - self._sent[0].at_s if self._sent else 0.0
+
+    # Requests
+
+    def fetch(self, sources: frozenset[TopicIdPartition], records: int, acks: Sequence[Acknowledgement]) -> None:
+        """Ask for records of `sources`. `acks` may have only final verdicts, and only for `sources`."""
+        by_source = _by_source(acks)
+        added: dict[TopicIdPartition, list[Acknowledgement]] = {source: [] for source in sources - self._fetched}
+        self._sources |= {(source.topic_id, source.number): source for source in added}
+        forgotten = [share_fetch.ForgottenTopic(topic_id=one.topic_id, partitions=[one.number]) for one in self._fetched - sources]
+        self._fetched = sources
+        topics = []
+        for source, own in (added | by_source).items():
+            batches = _batches(share_fetch.AcknowledgementBatch, own)
+            partition = share_fetch.FetchPartition(partition_index=source.number, acknowledgement_batches=batches)
+            topics.append(share_fetch.FetchTopic(topic_id=source.topic_id, partitions=[partition]))
+        request = share_fetch.ShareFetchRequest(
+            max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=RESPONSE_BYTES, max_records=records, batch_size=records, share_acquire_mode=PREFETCH
+        )
+        request.topics = topics
+        request.forgotten_topics_data = forgotten
+        self.is_fetching = records > 0
+        self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, time.monotonic()))
+
+    def acknowledge(self, acks: Sequence[Acknowledgement]) -> None:
+        by_source = _by_source(acks)
+        topics = []
+        for source, own in by_source.items():
+            batches = _batches(share_acknowledge.AcknowledgementBatch, own)
+            partition = share_acknowledge.AcknowledgePartition(partition_index=source.number, acknowledgement_batches=batches)
+            topics.append(share_acknowledge.AcknowledgeTopic(topic_id=source.topic_id, partitions=[partition]))
+        renews = any(verdict.keeps_lock for _, verdict in acks)
+        request = share_acknowledge.ShareAcknowledgeRequest(is_renew_ack=renews, topics=topics)
+        self._start(request, _Sent(share_acknowledge.ShareAcknowledgeResponse, by_source, 0, time.monotonic()))
+
+    def end(self) -> None:
+        """Give back all locks, without waiting for the response."""
+        self._epoch = CLOSE
+        self.acknowledge([])
+
+    def _start(self, request: share_fetch.ShareFetchRequest | share_acknowledge.ShareAcknowledgeRequest, sent: _Sent) -> None:
+        request.group_id = self._group
+        request.member_id = self._member
+        request.share_session_epoch = self._epoch
+        self._epoch = self._epoch % EPOCH_MAX + 1
+        self.connection.start(request, VERSION, earlier=len(self._sent))
+        self._sent.append(sent)
+
+    # Responses
+
+    def receive(self) -> Answer:
+        """Call it when the connection is readable."""
+        if not self._sent:
+            raise ConnectionError(f"{self.connection.address} closed the connection")
+        sent = self._sent.popleft()
+        response: Any = self.connection.finish(sent.response, VERSION, later=len(self._sent))
+        check(response.error_code, f"share group {self._group}", response.error_message)
+        results = {(topic.topic_id, one.partition_index): one for topic in response.responses for one in topic.partitions}
+        is_fetch = sent.response is share_fetch.ShareFetchResponse
+        answer = Answer([], [], [])
+        for source, acks in sent.acks.items():
+            result = results[source.topic_id, source.number]
+            code = result.acknowledge_error_code if is_fetch else result.error_code
+            message = result.acknowledge_error_message if is_fetch else result.error_message
+            answer.outcomes.append(Outcome(acks, _refusal("acknowledge", source, code, message) if code else None))
+        if sent.asked:
+            self._unpack(results, answer)
+            self.is_fetching = False
+            self.is_idle = not answer.jobs
+        return answer
+
+    def _unpack(self, results: dict[tuple[bytes, int], share_fetch.PartitionData], answer: Answer) -> None:
+        for key, result in results.items():
+            source = self._sources[key]
+            if result.error_code:
+                answer.problems.append(_refusal("fetch", source, result.error_code, result.error_message))
+            if result.acquired_records:
+                answer.jobs.extend(_jobs(source, result))
+
+
+def _refusal(action: str, source: TopicIdPartition, code: int, message: str | None) -> RefusedError:
+    return RefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
+
+
+def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterator[Job]:
+    """An offset without a readable record gets its final verdict at once."""
+    records: dict[int, Record] = {}
+    without_record = Verdict.GAP
+    try:
+        for record in read_batches(result.records or b""):
+            records[record.offset] = record
+    except RecordError:
+        without_record = Verdict.REJECT
+    now_s = time.monotonic()
+    for acquired in result.acquired_records:
+        for offset in range(acquired.first_offset, acquired.last_offset + 1):
+            if offset in records:
+                yield Job(source, records[offset], acquired.delivery_count, now_s)
+            else:
+                yield Job(source, Record(offset, -1, None, None), acquired.delivery_count, now_s, without_record)
+
+
+def _by_source(acks: Collection[Acknowledgement]) -> dict[TopicIdPartition, list[Acknowledgement]]:
+    by_source: dict[TopicIdPartition, list[Acknowledgement]] = {}
+    for one in acks:
+        by_source.setdefault(one[0].source, []).append(one)
+    return by_source
+
+
+def _batches(kind: type[Any], acks: Collection[Acknowledgement]) -> list[Any]:
+    """Consecutive offsets with the same verdict share a batch."""
+    batches: list[Any] = []
+    for offset, verdict in sorted((job.record.offset, verdict.value) for job, verdict in acks):
+        continues = batches and batches[-1].last_offset + 1 == offset and batches[-1].acknowledge_types[0] == verdict
+        if continues:
+            batches[-1].last_offset = offset
+        else:
+            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict]))
+    return batches
