@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import chronik
 from tests.containers.control_plane import TOOLS, control_plane, namespace
 from tests.containers.pods import CHART
 from tests.processes import wait_until
@@ -62,7 +63,7 @@ def test_an_upgrade_from_0_3_and_its_rollback_restart_one_pod_after_the_other(sh
     install(shop, old_chart, "external.type=NodePort,rack.from=node,restProxy.enabled=true")
     upgrade(shop, r"podLabels.azure\.workload\.identity/use=true")
     shop.wait_for_rollout()
-    assert images(shop) == {"chronik:0.4.0"}
+    assert images(shop) == {f"chronik:{chronik.__version__}"}
     assert {pod["metadata"]["labels"]["azure.workload.identity/use"] for pod in shop.pods().values()} == {"true"}
     shop.helm("rollback", "chronik")
     shop.wait_for_rollout()

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.needs import lacking
 from tests.processes import ROOT
 
-LAST_RELEASE = "a70bd6ae"
+LAST_RELEASE = "635cd293"
 NOT_RUN = ("tests", "benchmarks", "docs", "web")
 
 

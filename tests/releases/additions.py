@@ -26,7 +26,8 @@ LINES = CLICKS + 3
 
 
 def environment(folder):
-    return {"CHRONIK_REMOTE_URL": f"file://{folder}/bucket", "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s"}
+    """The recordings get old, so their backups are kept for as long as possible."""
+    return {"CHRONIK_REMOTE_URL": f"file://{folder}/bucket", "CHRONIK_REMOTE_BACKUP_INTERVAL": "1s", "CHRONIK_REMOTE_BACKUP_KEEP": "3650d"}
 
 
 def ctl(cluster, line):

@@ -50,9 +50,11 @@ def names(sources):
         return  # the first release has neither this package nor kraft-ctl
     yield from flags("kraft-ctl", typer.main.get_command(import_module("cli.ctl.app").app))
     for module in ("chronik", "chronik.testing", "chronik.pytest_plugin"):
-        for name, thing in list(vars(import_module(module)).items()):
+        for name, thing in inspect.getmembers(import_module(module)):
             if not name.startswith("_") and getattr(thing, "__module__", "").startswith("chronik"):
                 yield from python_names(f"{module}.{name}", thing)
+    if (sources / "chronik" / "celery.py").is_file():  # without the members, which are kombu's interface
+        yield from (f"python chronik.celery.{name}" for name in import_module("chronik.celery").__all__)
 
 
 if __name__ == "__main__":

@@ -29,6 +29,8 @@ KAFKA_COMMANDS = (
 ADMIN_COMMANDS = ("status", "health", "nodes", "partitions", "replication-status", "term", "disk-stats", "memory-stats", "snapshot-status")
 BUCKET_COMMANDS = ("remote status", "upgrade status")
 """They came with 0.3.0, the first release whose recording has a bucket."""
+BACKUP_COMMANDS = ("backup list",)
+"""It came with 0.4.0."""
 
 
 def output_of(*command):
@@ -110,7 +112,8 @@ def printed(sources, cluster):
     found = set()
     program = forks.command("kraft-ctl") if sources == forks.ROOT else [sys.executable, "-P", sources / "chronik" / "ctl.py"]
     has_bucket = "CHRONIK_REMOTE_URL" in cluster.nodes[1].environment
-    for command in (*KAFKA_COMMANDS, *ADMIN_COMMANDS, *(BUCKET_COMMANDS if has_bucket else ())):
+    keeps_backups = has_bucket and (sources / "cli/ctl/backup.py").is_file()
+    for command in (*KAFKA_COMMANDS, *ADMIN_COMMANDS, *(BUCKET_COMMANDS if has_bucket else ()), *(BACKUP_COMMANDS if keeps_backups else ())):
         where = ("-b", cluster.bootstrap) if command in KAFKA_COMMANDS else ("--admin", f"127.0.0.1:{cluster.nodes[1].admin}")
         text = output_of(*program, *command.split(), *where, "--format", "json")
         found.update(fields(f"output of kraft-ctl {command}: ", json.loads(text)))

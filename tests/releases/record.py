@@ -2,6 +2,7 @@
 
 NAME.names lists its names. NAME.tar.xz has the data directories of three nodes, two of them killed, and `content`: what a client read from them.
 Since 0.3.0 it also has `bucket`, with tiered records and a backup, and `additions`: what a client saw of `tests.releases.additions`.
+Since 0.4.0 the cluster also has `tests.releases.additions_0_4`, and node 2 has folders in `disk`.
 """
 
 import sys
@@ -11,7 +12,7 @@ import time
 from pathlib import Path
 
 from tests.processes import ProcessCluster, wait_until
-from tests.releases import additions, names, stored
+from tests.releases import additions, additions_0_4, names, stored
 
 HERE = Path(__file__).parent
 SETTLE_S = 15
@@ -21,6 +22,7 @@ SETTLE_S = 15
 def record(name, sources, folder):
     is_first = not (sources / "chronik").is_dir()
     has_bucket = (sources / "broker" / "remote").is_dir()
+    has_celery = (sources / "chronik" / "celery.py").is_file()
     remote = additions.environment(folder) if has_bucket else {}
     cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **remote, "PYTHONPATH": str(sources)})
     for node in cluster.nodes.values():
@@ -30,8 +32,12 @@ def record(name, sources, folder):
         stored.write(cluster, 0)
         if has_bucket:
             additions.write(cluster)
+        if has_celery:
+            additions_0_4.write(cluster, sources)
         for node in cluster.nodes.values():
             node.terminate()  # moves the records to segments
+        if has_celery:
+            additions_0_4.move_to_other_disk(cluster.nodes[2])
         cluster.start()
         stored.write(cluster, 1)
         wait_until("both commits", lambda: sum("committed" in line for line in stored.read(cluster)) == 2)
@@ -45,7 +51,7 @@ def record(name, sources, folder):
     found |= set() if is_first else names.supervised(sources, folder)
     (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for path in (folder / "content", *folder.glob("additions"), *folder.glob("bucket"), *folder.glob("node-*/data")):
+        for path in (folder / "content", *folder.glob("additions"), *folder.glob("bucket"), *folder.glob("node-*/data"), *folder.glob("node-*/disk")):
             archive.add(path, path.relative_to(folder))
 
 

@@ -6,16 +6,19 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource
+from kombu import Queue
 
+from broker.metadata.levels import FEATURE_LEVEL, RELEASES
 from tests.integration.support import ADMIN, make_topic, settle_leaders
 from tests.processes import ROOT, ProcessCluster, wait_until
-from tests.releases import additions, names, stored
+from tests.releases import additions, additions_0_4, celery_tasks, names, stored
 from tests.wire import Wire
 
 pytestmark = pytest.mark.cluster
 HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
-WITH_BUCKET = ["a70bd6ae"]
+WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0"}
+SINCE_0_4 = ["635cd293"]
 
 
 @pytest.fixture(scope="module", params=[FORMAT_1, "c7e7c31e", "54cb00bf", *WITH_BUCKET])
@@ -78,12 +81,44 @@ def test_old_topics_keep_their_records_and_new_ones_get_the_default(cluster, rel
 
 def test_the_cluster_keeps_its_level_and_its_bucket(cluster, release):
     status = json.loads(additions.ctl(cluster, "upgrade status --format json"))
-    assert not status["finalized"]
-    assert status["can_go_back_to"] == ("0.3.0" if release in WITH_BUCKET else "0.2.0")
+    version = WITH_BUCKET.get(release, "0.2.0")
+    has_newest_formats = version == RELEASES[FEATURE_LEVEL]
+    assert (status["finalized"], status["can_go_back_to"]) == ((True, None) if has_newest_formats else (False, version))
     if release in WITH_BUCKET:
         assert additions.local_start_offset(cluster) >= additions.TIERED_MIN
         additions.wait_saved(cluster)
         assert "problems: 0" in additions.ctl(cluster, "remote verify")
+
+
+def check_kept_backups(cluster):
+    assert additions_0_4.values_of(cluster, "drafts-before") == additions_0_4.DRAFTS[:1]
+    additions.ctl(cluster, "backup restore drafts")
+    assert additions_0_4.values_of(cluster, "drafts") == additions_0_4.DRAFTS
+
+
+def check_celery(cluster):
+    """A consumer gets only the tasks that waited, and a caller finds the stored binding."""
+    with celery_tasks.app_of(cluster.bootstrap) as app, app.connection() as connection:
+        app.send_task("shop.work", ["new"], task_id="third")
+        app.send_task("shop.encode", ["new"], exchange="media", routing_key="video.small", task_id="fourth")
+        messages = celery_tasks.take(connection, celery_tasks.TASKS, 2) + celery_tasks.take(connection, Queue("videos"), 2)
+    assert sorted((one.headers["task"], one.headers["id"], *one.payload[:2]) for one in messages) == [
+        ("shop.encode", "fourth", ["new"], {}),
+        ("shop.encode", "second", ["old"], {}),
+        ("shop.work", "first", ["waiting"], {"price": "12 €"}),
+        ("shop.work", "third", ["new"], {}),
+    ]
+    assert [json.loads(value)[0] for value in additions_0_4.values_of(cluster, "dlq.celery.workers")] == [["dead"]]
+
+
+def test_what_0_4_added_is_whole(cluster, release):
+    has_additions = release in SINCE_0_4
+    assert (cluster.nodes[2].directory / "data" / "wal").is_symlink() == has_additions
+    if has_additions:
+        additions.ctl(cluster, "wait-sync")
+        assert not list(cluster.nodes[2].directory.glob("disk/wal/@quarantine/*"))
+        check_kept_backups(cluster)
+        check_celery(cluster)
 
 
 @pytest.mark.parametrize("saved_by", WITH_BUCKET)
@@ -97,6 +132,9 @@ def test_a_new_node_restores_the_backup(saved_by, tmp_path):
         assert stored.read(cluster) == lines_of(recorded / "content")
         assert additions.read(cluster) == lines_of(recorded / "additions")
         assert additions.local_start_offset(cluster) >= additions.TIERED_MIN
+        if saved_by in SINCE_0_4:
+            check_kept_backups(cluster)
+            check_celery(cluster)
         assert cluster.surprises() == []
 
 
