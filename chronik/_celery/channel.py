@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from itertools import count
 from typing import Any, NamedTuple
@@ -50,9 +51,10 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
     def __init__(self, transport: Owner, channel_id: int) -> None:
         self.connection = transport
         self.channel_id = channel_id
-        self.closed = False
+        self.events: defaultdict[str, set[Callable[..., None]]] = defaultdict(set)
         self._tags = count(1)
         self._prefetch = PREFETCH_MAX
+        self._is_flowing = True
         self.reset()
 
     def reset(self) -> None:
@@ -73,8 +75,8 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         for consumer in filter(None, (self._consumer, *self._getters.values())):
             link.close_consumer(consumer)
         self.reset()
-        self.closed = True
-        self.connection.close_channel(self)
+        self.transport.close_channel(self)
+        self.connection = None
 
     # Publishing
 
@@ -91,14 +93,16 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             warn_once(PRIORITIES)
         return Envelope(body, content_type, content_encoding, headers or {}, {**(properties or {}), "priority": priority or 0})
 
-    def basic_publish(self, message: Envelope, exchange: str | None = "", routing_key: str | None = "", **_: Any) -> None:
+    def basic_publish(self, message: Envelope, exchange: str | None = "", routing_key: str | None = "", mandatory: bool = False, **_: Any) -> None:
         """Returns when a majority of the replicas has the message on disk. Only events are sent in the background."""
+        if mandatory and not message.is_task:
+            warn_once("Chronik returns no message, so `mandatory` and `on_return` have no effect; a task without a queue raises an error")
         message.exchange = exchange or ""
         message.routing_key = routing_key or ""
         if isinstance(message.properties.get("reply_to"), kombu.Queue):
             message.properties["reply_to"] = message.properties["reply_to"].name
         is_transient = message.properties.get("delivery_mode") == TRANSIENT
-        if is_transient and self.connection.kinds.get(message.exchange) == TOPIC and not message.is_task:
+        if is_transient and self.transport.kinds.get(message.exchange) == TOPIC and not message.is_task:
             self.link.events.send(message)
             return
         with self.link.publisher() as publisher:
@@ -108,8 +112,17 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count or PREFETCH_MAX
+        self._limit()
+
+    def flow(self, active: bool) -> None:
+        """Pause or resume the deliveries of this channel."""
+        self._is_flowing = active
+        self._limit()
+        self.link.wakeup.set()
+
+    def _limit(self) -> None:
         if self._consumer is not None:
-            self._consumer.limit(self._prefetch)
+            self._consumer.limit(self._prefetch if self._is_flowing else 0)
 
     def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Message], None], consumer_tag: str = "", **_: Any) -> str:
         link, declared = self.link, self.declared(queue)
@@ -157,11 +170,13 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._by_topic = {names.topic(one.queue): one for one in self._subscriptions.values() if one.inbox is None}
         if self._consumer is None:
             self._consumer = self.link.open_consumer()
-            self._consumer.limit(self._prefetch)
+            self._limit()
         self._consumer.subscribe(self._by_topic)
 
     def deliver(self) -> bool:
         """Hand one message to its consumer. Remote control comes before tasks. Returns whether there was one."""
+        if not self._is_flowing:
+            return False
         for subscription in self._subscriptions.values():
             inbox = subscription.inbox
             if inbox is not None and inbox.waiting:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 
+from celery import current_app
+
 from chronik._celery.bindings import PRIVATE, Bindings
 from chronik._celery.envelope import Envelope, to_record
 from chronik._celery.routing import Declared, address, spot
@@ -15,6 +17,11 @@ from chronik._kafka.records.reader import Record
 
 class NoQueueError(Exception):
     """A task would be lost, because no queue is bound to its exchange with its routing key."""
+
+
+def is_for_one_process(queue: str) -> bool:
+    """Celery's queues for remote control, its replies, and events. With `control_queue_durable` or `event_queue_durable`, only the name tells."""
+    return queue.endswith(".pidbox") or queue.startswith(("celeryev.", f"{current_app.conf.event_queue_prefix}."))
 
 
 class Publisher:
@@ -56,6 +63,8 @@ class Publisher:
     def _bound(self, message: Envelope) -> set[str]:
         exchange, routing_key = message.exchange, message.routing_key
         queues = self.bindings.queues(exchange, routing_key)
+        if not message.is_task:
+            queues = {one for one in queues if not is_for_one_process(one)}  # 0.4.0 has stored bindings for them
         for declared in list(self._queues.values()):
             if any(binding.matches(exchange, routing_key) for binding in declared.bindings):
                 queues.add(declared.name if declared.is_shared(message.is_task) else PRIVATE)

@@ -12,6 +12,7 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from chronik._celery.link import Link
 from chronik._celery.provisioning import ensure_topic, find_topic
+from chronik._celery.publishing import is_for_one_process
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Binding, Declared, is_implied
 from chronik._celery.settings import warn_once
 from chronik._kafka.client.administration import partitions, share_groups, topics
@@ -63,19 +64,26 @@ class QueueState:
 
 
 class QueueMethods:
-    """A part of `Channel`."""
+    """A part of `Channel`. `connection` is None once it is closed: only then does kombu replace a channel."""
 
-    connection: Owner
-    closed: bool
+    connection: Owner | None
+
+    @property
+    def closed(self) -> bool:
+        return self.connection is None
+
+    @property
+    def transport(self) -> Owner:
+        if self.connection is None:
+            raise RecoverableConnectionError("the channel is closed")
+        return self.connection
 
     @property
     def link(self) -> Link:
-        if self.closed:
-            raise RecoverableConnectionError("the channel is closed")
-        return self.connection.link
+        return self.transport.link
 
     def declared(self, queue: str) -> Declared:
-        return self.connection.queues.get(queue) or Declared(queue)
+        return self.transport.queues.get(queue) or Declared(queue)
 
     # Exchanges
 
@@ -83,13 +91,19 @@ class QueueMethods:
         if type not in (None, DIRECT, TOPIC, FANOUT):
             raise ChannelError(f"the exchange {exchange!r} has the type {type!r}; with Chronik, use {DIRECT}, {TOPIC} or {FANOUT}")
         if not passive:
-            self.connection.kinds[exchange] = type or DIRECT
+            self.transport.kinds[exchange] = type or DIRECT
 
     def exchange_delete(self, exchange: str, **_: Any) -> None:
-        for declared in self.connection.queues.values():
+        for declared in self.transport.queues.values():
             for binding in [one for one in declared.bindings if one.exchange == exchange]:
                 self.queue_unbind(declared.name, exchange, binding.pattern)
-        self.connection.kinds.pop(exchange, None)
+        self.transport.kinds.pop(exchange, None)
+
+    def exchange_bind(self, destination: str, source: str = "", **_: Any) -> None:
+        raise ChannelError(f"Chronik cannot bind the exchange {destination!r} to the exchange {source!r}; bind its queues to {source!r} instead")
+
+    def exchange_unbind(self, destination: str, source: str = "", **_: Any) -> None:
+        """There is no such binding, which is no error in AMQP either."""
 
     # Queues
 
@@ -107,7 +121,7 @@ class QueueMethods:
     ) -> QueueState:
         queue = queue or f"amq.gen-{uuid4()}"
         link, names = self.link, self.link.settings.names
-        declared = Declared(queue, exclusive, auto_delete)
+        declared = Declared(queue, exclusive, auto_delete or is_for_one_process(queue))
         with link.publisher() as publisher:
             if passive:
                 exists = link.inboxes.find(link.settings, queue) or find_topic(publisher.client, names.topic(queue))
@@ -119,7 +133,7 @@ class QueueMethods:
                 _warn_of(arguments or {})
                 ensure_topic(publisher.client, names, names.topic(queue))
         if not passive:
-            self.connection.queues.setdefault(queue, declared)
+            self.transport.queues.setdefault(queue, declared)
         return QueueState(queue, partial(self.count_messages, queue), partial(self._count_consumers, queue))
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
@@ -176,7 +190,7 @@ class QueueMethods:
 
     def _forget(self, queue: str) -> None:
         """Remove the queue from this process."""
-        self.connection.queues.pop(queue, None)
+        self.transport.queues.pop(queue, None)
         self.link.inboxes.delete(self.link.settings, queue)
 
     def count_messages(self, queue: str) -> int:
@@ -214,7 +228,7 @@ class QueueMethods:
         return sum(any(place["topic"] == topic for place in member["assignment"]) for member in group["members"])
 
     def _binding(self, exchange: str, routing_key: str) -> Binding:
-        kind = self.connection.kinds.get(exchange, DIRECT)
+        kind = self.transport.kinds.get(exchange, DIRECT)
         return Binding(exchange, kind, "" if kind == FANOUT else routing_key or "")
 
 

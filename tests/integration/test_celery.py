@@ -139,6 +139,20 @@ def test_count_purge_and_delete(shop):
     assert len(shop.kafka.records(f"{shop.namespace}.celery")) == 1
 
 
+def test_flow_pauses_a_consumer_and_exchanges_are_not_bound_to_each_other(shop):
+    got = []
+    with Connection(shop.url) as connection, connection.Consumer([Queue("celery")], on_message=got.append) as consumer:
+        consumer.flow(False)
+        connection.Producer(on_return=print).publish("job", routing_key="celery")
+        with pytest.raises(socket.timeout):
+            connection.drain_events(timeout=0.3)
+        consumer.flow(True)
+        drain(connection, lambda: got)
+        with pytest.raises(ChannelError, match="bind its queues to 'all' instead"):
+            Exchange("some")(connection.default_channel).bind_to("all")
+    assert consumer.channel.connection is None
+
+
 def test_a_forked_child_publishes_on_its_own_connection(shop):
     shop.send("work", "before")
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):

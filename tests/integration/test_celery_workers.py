@@ -7,6 +7,7 @@ from importlib.util import find_spec
 
 import pytest
 from celery import chain, chord
+from kombu.exceptions import OperationalError
 
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.connection.client import Client, parse_servers
@@ -16,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 POOLS = ["prefork", "threads", "solo", *(["gevent"] if find_spec("gevent") else [])]
 QUIET = ("--without-mingle", "--without-gossip", "--without-heartbeat")
 LOCK_S = 6
+DURABLE = {"control_queue_durable": True, "control_queue_exclusive": False, "event_queue_durable": True, "event_queue_exclusive": False}
 
 
 @pytest.mark.chronik(settings={"group.share.record.lock.duration.ms": 1000 * LOCK_S, "group.share.min.record.lock.duration.ms": 1000})
@@ -39,6 +41,42 @@ def test_a_long_task_runs_once_in_each_pool_although_nodes_die(kafka_cluster, tm
         shop.wait_until_done()
         assert shop.counts("start") == Counter(POOLS)
         assert len(shop.counts("end")) == 3 * len(POOLS)
+
+
+def test_every_part_goes_on_after_all_nodes_were_killed(kafka_cluster, tmp_path):
+    """Each part meets the outage: beat and a caller fail to send, and a task of each pool ends meanwhile."""
+    schedule = {"tick": {"task": "early", "args": ["tick"], "schedule": 0.5, "options": {"queue": "solo", "ignore_result": True}}}
+    with Shop(kafka_cluster, tmp_path, result_backend="rpc://", beat_schedule=schedule, broker_transport_options={"timeout": 2}) as shop:
+        shop.start("beat", command="beat")
+        shop.start("monitor", None, "--dump", command="events")
+        for pool in POOLS:
+            shop.start(pool, pool, "--queues", pool, "--concurrency", "2", "--task-events")
+        shop.wait(lambda: shop.counts("end")["tick"] and "task succeeded" in shop.log("monitor"))
+        shop.wait_until_ready(*POOLS)
+        for pool in POOLS:
+            shop.send("work", pool, 0, str(tmp_path / "go"), queue=pool)
+        shop.wait(lambda: len(shop.notes("start")) == len(POOLS))
+        awaited = [shop.send("work", "awaited", 0, str(tmp_path / "back"), queue=pool) for pool in POOLS]
+
+        for node in (1, 2, 3):
+            kafka_cluster.kill(node)
+        (tmp_path / "go").touch()
+        with pytest.raises(OperationalError):
+            shop.send("add", 1, 1, queue="solo")
+        with pytest.raises(OperationalError):
+            shop.app.control.ping(timeout=1)
+        shop.wait(lambda: "Message Error" in shop.log("beat"))
+        back_s = time.time()
+        kafka_cluster.restart()
+        (tmp_path / "back").touch()
+
+        shop.wait(lambda: sum(note["name"] == "tick" and note["at"] > back_s for note in shop.notes("end")) >= 5)
+        assert [one.get(PATIENCE_S) for one in awaited] == [None] * len(POOLS)
+        results = [shop.send("add", 20, 22, queue=pool) for pool in POOLS]
+        assert [one.get(PATIENCE_S) for one in results] == [42] * len(POOLS)
+        assert len(shop.app.control.ping([f"{pool}@shop" for pool in POOLS], timeout=PATIENCE_S)) == len(POOLS)
+        shop.wait(lambda: all(f"task succeeded: add({one.id})" in shop.log("monitor") for one in results))
+        assert all(process.poll() is None for process in shop.workers.values())
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -78,10 +116,11 @@ def test_a_warm_shutdown_ends_the_running_task_and_leaves_the_prefetched_ones(ka
         assert "Traceback" not in shop.log("first")
 
 
-def test_canvas_delays_control_and_events_leave_nothing_behind(kafka, tmp_path):
+@pytest.mark.parametrize("queues", [{}, DURABLE], ids=["exclusive", "durable"])
+def test_canvas_delays_control_and_events_leave_nothing_behind(kafka, tmp_path, queues):
     (tmp_path / "results").mkdir()
     schedule = {"tick": {"task": "early", "args": ["tick"], "schedule": 0.5}}
-    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results", broadcast="all", beat_schedule=schedule) as shop:
+    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results", broadcast="all", beat_schedule=schedule, **queues) as shop:
         app = shop.app
         shop.start("one", "prefork", "--concurrency", "2", "--task-events")
         shop.start("beat", command="beat")

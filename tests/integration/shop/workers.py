@@ -47,7 +47,12 @@ class Shop:
         return self.app.send_task(task, arguments, **options)
 
     def start(self, name, pool="solo", *flags, command="worker"):
-        variables = os.environ | {tasks.SETTINGS: json.dumps(self.settings), tasks.JOURNAL: str(self._journal), "PYTHONPATH": str(CHECKOUT)}
+        variables = os.environ | {
+            tasks.SETTINGS: json.dumps(self.settings),
+            tasks.JOURNAL: str(self._journal),
+            "PYTHONPATH": str(CHECKOUT),
+            "PYTHONUNBUFFERED": "1",
+        }
         own = ["--pool", pool, "--hostname", f"{name}@shop"] if command == "worker" else []
         with (self.folder / f"{name}.log").open("a") as log:
             self.workers[name] = subprocess.Popen(
