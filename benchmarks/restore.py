@@ -25,7 +25,7 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import wait_until
 from benchmarks.tiering import DELAY_MS, RECORD, Run, TieredChronik, _create, _write
 from broker.backup.archive import Archive, Manifest
-from broker.backup.downloads import AHEAD_BYTES
+from broker.backup.restore.cluster.downloads import AHEAD_BYTES
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
 from broker.remote.limits import DEFAULT_LIMITS

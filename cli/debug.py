@@ -11,9 +11,9 @@ from pathlib import Path
 from time import sleep
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from chronik._values.size import size_text
 from cli.exits import Exit, StartError
 from cli.progress import progress_bar
-from cli.sizes import size_text
 from cli.terminal import ONE_LINE, shown
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """`--restore-from`: fills the empty data directories of a new cluster from a backup, before its nodes start (docs/adr/0103).
 
-Checks the flags and what is on this machine. Then the lowest seed leads (`cli.restoring.creator`), and the other seeds follow.
+Checks the flags and what is on this machine. Then the lowest seed leads (`broker.backup.restore.nodes`), and the other seeds follow.
 """
 
 from __future__ import annotations
@@ -9,31 +9,25 @@ import asyncio
 import os
 import sys
 from collections.abc import Coroutine, Sequence
-from contextlib import AsyncExitStack, suppress
 from datetime import datetime
+from functools import partial
 
+from broker.backup.restore.nodes import roles
+from broker.backup.restore.nodes.deciding import Request
+from broker.backup.restore.nodes.failures import Refusal
+from broker.backup.restore.nodes.folder import cluster_of
+from broker.backup.restore.nodes.machine import EXPECTED, Machine, failure_of
+from broker.backup.restore.nodes.messages import Wanted
+from broker.backup.restore.nodes.report import other_origin, say
 from broker.config import NodeConfig
 from broker.io import allocator
-from broker.metadata.joining.bootstrap import ClusterInfo
 from chronik._base.errors import DataDirectoryError
 from chronik._values.moment import future_warning, read_moment_ms
 from cli import file_modes
+from cli.config import kafka_directories
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError
-from cli.restoring.creator import Creator
-from cli.restoring.deciding import Request
-from cli.restoring.folder import cluster_of
-from cli.restoring.machine import BEGIN_AGAIN, EXPECTED, Machine, failure_of
-from cli.restoring.messages import Failure, Wanted
-from cli.restoring.report import Notices, amount, other_origin, say
-from cli.restoring.seeds import Seeds
 from cli.start import budget_bytes, check_not_kafkas, check_ports, check_system, has_workers, prepare_directory
-
-ASK_SEEDS_S = 1.0
-TELL_S = 3.0
-"""How long a node that has ended or failed waits for the creator to ask."""
-ANSWER_S = 0.05
-"""For its last answer to leave."""
 
 
 def read_request(url: str, at: str | None, takes_over: bool = False, allows_partial: bool = False) -> Request:
@@ -95,15 +89,14 @@ def _is_member(config: NodeConfig, wanted: Wanted, must_be_restored: bool) -> bo
 def _complete(work: Coroutine[None, None, Machine], request: Request) -> None:
     try:
         machine = asyncio.run(work)
+    except Refusal as refusal:
+        raise StartError(Exit(refusal.cause), str(refusal)) from refusal
     except EXPECTED as error:
-        raise _as_error(failure_of(error, request.allows_partial)) from error
+        failure = failure_of(error, request.allows_partial)
+        raise StartError(Exit(failure.exit_code), failure.text) from error
     allocator.return_unused(os.environ)  # a supervisor would keep it for good
     if machine.report:
         say(machine.report.rstrip("\n"))
-
-
-def _as_error(failure: Failure) -> StartError:
-    return StartError(Exit(failure.exit_code), failure.text)
 
 
 def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
@@ -115,60 +108,29 @@ def _machine(config: NodeConfig, wanted: Wanted) -> Machine:
     prepare_directory(config)
     if not has_workers(config):
         check_ports(config)
-        return Machine(config, [config], wanted)
+        return Machine(config, [config], wanted, partial(_note_setup, config))
     from cli import workers  # slow to import
 
     configs = workers.checked_configs(config)
     for one in configs:
         make_links(one)
-    return Machine(config, configs, wanted)
+    return Machine(config, configs, wanted, partial(_note_setup, config))
+
+
+def _note_setup(config: NodeConfig) -> None:
+    if config.kafka_setup:
+        kafka_directories.mark(config.data_dir)
+    else:
+        (config.data_dir / kafka_directories.MARK).unlink(missing_ok=True)
 
 
 async def _lead(configs: Sequence[NodeConfig], request: Request) -> Machine:
     machines = [_machine(config, request.wanted) for config in configs]
-    if machines[0].failure is not None:
-        raise _as_error(machines[0].failure)
-    all_seeds = [Seeds(machine) for machine in machines]
-    async with AsyncExitStack() as stack:
-        for seeds in all_seeds:
-            await stack.enter_async_context(seeds.connected())
-        await Creator(machines[0], all_seeds[0], request).run()
+    await roles.lead(machines, request)
     return machines[0]
 
 
 async def _follow(config: NodeConfig, request: Request) -> Machine:
-    """Serve the creator's orders until the last one, or until there is a cluster to join."""
     machine = _machine(config, request.wanted)
-    seeds = Seeds(machine)
-    creator = min(seeds.others, default=config.node_id)
-    notices = Notices()
-    async with seeds.connected():
-        while not machine.has_ended:
-            answers = await seeds.infos()
-            clusters = {answer.cluster_id for answer in answers.values() if isinstance(answer, ClusterInfo) and answer.cluster_id}
-            machine.collect()
-            if machine.plan is None and (clusters or not answers):
-                say("Nothing is downloaded, because the cluster exists; this node joins it.")
-                return machine
-            if machine.plan is not None and clusters - {machine.plan.cluster_id}:
-                text = f"{config.data_dir} has an unfinished restore, but the other seeds have another cluster"
-                raise StartError(Exit.DATA_DIRECTORY, f"{text}; empty the directory to join it")
-            if machine.failure is not None:
-                break
-            leader = answers[creator]
-            is_led = isinstance(leader, ClusterInfo) and leader.restoring
-            advice = f"if it has lost its disk, {BEGIN_AGAIN}" if clusters else f"start that node with {request.wanted.flags}"
-            notices.waiting([] if is_led else [f"node {creator} leads it; {advice}"])
-            if machine.done_bytes < machine.total_bytes:
-                notices.progress(f"Restoring: this node has {amount(machine.done_bytes, machine.total_bytes)}")
-            await _wait(seeds.told, ASK_SEEDS_S)
-        await _wait(seeds.told, TELL_S)
-        await asyncio.sleep(ANSWER_S)
-    if machine.failure is not None:
-        raise _as_error(machine.failure)
+    await roles.follow(machine)
     return machine
-
-
-async def _wait(event: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        await asyncio.wait_for(event.wait(), seconds)

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from broker.backup.restore.nodes.folder import check_no_restore
 from broker.config import NodeConfig
 from broker.io import allocator, audit, interpreter
 from broker.io.container import this_container
@@ -29,7 +30,6 @@ from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError, check_port, explain, next_command
-from cli.restoring.folder import check_no_restore
 from cli.worker_directories import with_data
 from wal import system
 from wal.settings import WalSettings

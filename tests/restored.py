@@ -5,10 +5,10 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from broker.backup.filling import End, Filling, Source
-from broker.backup.losses import Losses
-from broker.backup.placing import Seat
-from broker.backup.restoring import first_term, new_image, write_metadata
+from broker.backup.restore.cluster.filling import End, Filling, Source
+from broker.backup.restore.cluster.losses import Losses
+from broker.backup.restore.cluster.metadata import first_term, new_image, write_metadata
+from broker.backup.restore.cluster.placing import Seat
 from broker.config import NodeConfig, StorageConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC

@@ -16,3 +16,15 @@ def read_size(text: str) -> int:
     if found is None or ("." in found[1] and not found[2]):
         raise ValueError(f"{quoted(text)} is not a size; write a whole number of bytes, or a number with KiB, MiB, GiB or TiB")
     return int(Fraction(found[1]) * 1024 ** " kmgt".index(found[2] or " "))
+
+
+def size_text(size_bytes: int) -> str:
+    """1536 → "1.5 KiB"."""
+    if size_bytes < 1024:
+        return f"{size_bytes} B"
+    value = float(size_bytes)
+    for unit in ("KiB", "MiB", "GiB", "TiB"):
+        value /= 1024
+        if value < 1024 or unit == "TiB":
+            break
+    return f"{value:.1f} {unit}"

@@ -89,7 +89,7 @@ def _memory(info: Mapping[str, Any], members: Sequence[Mapping[str, Any]]) -> It
     from broker.config import WORKER_STRIDE
     from broker.io.machine import lack_of_memory
     from chronik._base.address import host_of, is_loopback
-    from cli.sizes import size_text
+    from chronik._values.size import size_text
 
     limit = info.get("machine", {}).get("memory_limit_bytes")
     if limit is None:

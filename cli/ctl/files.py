@@ -32,9 +32,9 @@ def verify_data(
         raise usage("give either the data directory of a node, or --node with the id of a running one")
     if not path.exists():
         raise usage(f"{path} does not exist; give the data directory of a node")
+    from chronik._values.size import size_text
     from cli import completeness
     from cli.debug import plain
-    from cli.sizes import size_text
     from wal.tools import inspect
 
     with progress_bar("verifying", "bytes") as progress:

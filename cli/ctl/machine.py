@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 import psutil
 
 from broker.io.container import this_container
+from chronik._values.size import size_text
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
-from cli.sizes import size_text
 from wal import system
 
 if TYPE_CHECKING:

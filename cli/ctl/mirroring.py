@@ -16,14 +16,13 @@ from chronik._base.address import join_address
 from chronik._values.address import read_addresses
 from chronik._values.duration import read_duration_ms
 from chronik._values.path import read_path
-from chronik._values.size import read_size
+from chronik._values.size import read_size, size_text
 from cli.ctl.admin import Admin
 from cli.ctl.client_properties import read_access
 from cli.ctl.command import Answer, CommandError, Exit, Session, usage
 from cli.ctl.exits import reading
 from cli.ctl.output import cell, counted, table
 from cli.progress import progress_bar
-from cli.sizes import size_text
 
 Json = Mapping[str, Any]
 CHECK_S = 20

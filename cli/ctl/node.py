@@ -7,10 +7,10 @@ from typing import Annotated, Any
 
 import typer
 
+from chronik._values.size import size_text
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import table
 from cli.ctl.quantiles import percentiles
-from cli.sizes import size_text
 
 SLOW_MS = 100
 PINGS = {"node_id": "ID", "addr": "ADDRESS", "round_trip_ms": "MS", "state": "STATE"}

@@ -13,7 +13,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 import chronik
 from benchmarks.ports import free_base
 from broker.backup.archive import Archive
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.metadata import saved_image
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
 from tests.integration.buckets import GROUPS, TIERED, VALUES, group_of, restoring, wait_saved, wait_tier

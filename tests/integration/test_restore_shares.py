@@ -13,7 +13,7 @@ from confluent_kafka import TopicPartition
 import chronik
 from benchmarks.ports import free_base
 from broker.backup.archive import Archive
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.metadata import saved_image
 from broker.config import WORKER_STRIDE
 from broker.remote.bucket import open_bucket
 from tests.integration.buckets import GROUPS, environment_of, group_of, replacing, wait_saved

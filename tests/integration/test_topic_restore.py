@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from broker.backup.archive import Archive
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.metadata import saved_image
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
 from chronik._kafka.client.administration import partitions, topics

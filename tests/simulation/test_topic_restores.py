@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from broker.backup.topic import reading, running
-from broker.backup.topic.reading import ChainReader
+from broker.backup.restore.topic import reading, running
+from broker.backup.restore.topic.reading import ChainReader
 from tests.simulation.seeds import SEEDS
 from tests.simulation.workloads import run_seed
 

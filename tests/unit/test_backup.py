@@ -12,7 +12,8 @@ import pytest
 from broker.backup import rounds, verifying
 from broker.backup.archive import DATA, MANIFESTS, PROGRESS, BackupError, read_entries
 from broker.backup.cutting import cut_cluster
-from broker.backup.losses import Losses
+from broker.backup.restore.cluster.losses import Losses
+from broker.backup.restore.nodes.report import describe
 from broker.backup.source import Response
 from broker.coordinator.transactions.gate import CommitGate
 from broker.metadata.builder import ImageBuilder
@@ -29,7 +30,6 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl
 from chronik._kafka.security.credentials import Credential
-from cli.restoring.report import describe
 from tests.backups import DAY_MS, KEPT_MS, World, verified
 from tests.buckets import FixedOwner, MemoryBucket
 from tests.restored import restored

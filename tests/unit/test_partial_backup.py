@@ -11,7 +11,9 @@ import pytest
 
 from broker.backup import rounds
 from broker.backup.archive import DATA, MANIFESTS, BackupError, Damaged
-from broker.backup.losses import Losses
+from broker.backup.restore.cluster.losses import Losses
+from broker.backup.restore.nodes.deciding import choose
+from broker.backup.restore.nodes.report import describe
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
@@ -23,8 +25,6 @@ from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
-from cli.restoring.deciding import choose
-from cli.restoring.report import describe
 from tests.backups import KEPT_MS, World, verified
 from tests.restored import restored
 from wal.entry import EntryKind

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from broker.backup.archive import Chain, Piece
-from broker.backup.topic.allowance import HELD_BYTES_MAX, Allowance
-from broker.backup.topic.reading import ChainReader, Head, Stretch
+from broker.backup.restore.topic.allowance import HELD_BYTES_MAX, Allowance
+from broker.backup.restore.topic.reading import ChainReader, Head, Stretch
 from broker.memory import MemoryBudget
 
 MIB = 1 << 20

@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from broker.backup.adapting import adapt, saved_settings
 from broker.backup.archive import BackupError, Manifest
 from broker.backup.node_settings import live_settings, note_settings
+from broker.backup.restore.cluster.adapting import adapt, saved_settings
 from broker.config import AdminConfig, AuditConfig, ListenerConfig, NodeConfig, StorageConfig
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage

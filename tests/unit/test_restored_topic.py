@@ -1,7 +1,7 @@
 """The replicas and settings of a restored topic."""
 
-from broker.backup.topic.choosing import has_predecessor
-from broker.backup.topic.settings import define
+from broker.backup.restore.topic.choosing import has_predecessor
+from broker.backup.restore.topic.settings import define
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage
 from broker.metadata.records import EpochsRetired, PartitionSpec, TopicCreated

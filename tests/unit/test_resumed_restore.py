@@ -12,13 +12,20 @@ import msgspec
 import pytest
 from crc32c import crc32c
 
-from broker.backup import downloads, flushing
 from broker.backup.archive import Archive, BackupError, Chain, Manifest, OwnedArchive, Piece, Start, data_name
-from broker.backup.downloads import Downloads
-from broker.backup.filling import Outcome
-from broker.backup.placing import Seat, place
-from broker.backup.replaying import empty_at
-from broker.backup.restoring import first_term, image_of, new_image
+from broker.backup.restore.cluster import downloads, flushing
+from broker.backup.restore.cluster.downloads import Downloads
+from broker.backup.restore.cluster.filling import Outcome
+from broker.backup.restore.cluster.metadata import first_term, image_of, new_image
+from broker.backup.restore.cluster.placing import Seat, place
+from broker.backup.restore.cluster.replaying import empty_at
+from broker.backup.restore.nodes import creator, share
+from broker.backup.restore.nodes.creator import DECISION, Creator
+from broker.backup.restore.nodes.deciding import Request, agreed
+from broker.backup.restore.nodes.failures import Refusal
+from broker.backup.restore.nodes.folder import Folder, cluster_of
+from broker.backup.restore.nodes.machine import Machine
+from broker.backup.restore.nodes.messages import Order, Status, Wanted
 from broker.config import WORKER_STRIDE, NodeConfig, RemoteConfig, Seed, StorageConfig
 from broker.metadata.joining.bootstrap import ClusterInfo, Unreachable
 from broker.metadata.joining.identity import IdentityStore
@@ -28,13 +35,6 @@ from broker.replicas.forced_recovery import read_image
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from cli.exits import StartError
-from cli.restoring import creator, share
-from cli.restoring.creator import DECISION, Creator
-from cli.restoring.deciding import Request, agreed
-from cli.restoring.folder import Folder, cluster_of
-from cli.restoring.machine import Machine
-from cli.restoring.messages import Order, Status, Wanted
 from raft.core.replica_id import replica_of
 from tests.buckets import MemoryBucket
 from tests.memory_filesystem import MemoryFile, MemoryFileSystem
@@ -251,7 +251,7 @@ def test_a_damaged_file_of_the_restore_is_named(tmp_path):
     data = (tmp_path / "restore/plan").read_bytes()
     for changed in (b"", data[:-1], data + b"\n", *(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data)))):
         (tmp_path / "restore/plan").write_bytes(changed)
-        with pytest.raises(StartError, match="restore/plan is damaged"):
+        with pytest.raises(Refusal, match="restore/plan is damaged"):
             folder.load("plan", Wanted)
 
 
@@ -374,7 +374,7 @@ def test_a_node_that_has_begun_one_founding_refuses_another(tmp_path, monkeypatc
     def lose_power(*_):
         raise OSError("no power")
 
-    with monkeypatch.context() as patch, pytest.raises(StartError, match="no power"):
+    with monkeypatch.context() as patch, pytest.raises(Refusal, match="no power"):
         patch.setattr(IdentityStore, "save", lose_power)
         asyncio.run(Creator(nodes.machines[1], nodes, Request(nodes.wanted)).run())
     for node in nodes.configs:
@@ -383,7 +383,7 @@ def test_a_node_that_has_begun_one_founding_refuses_another(tmp_path, monkeypatc
     (tmp_path / "1").mkdir()
     nodes.machines = {node: Machine(configs[0], configs, nodes.wanted) for node, configs in nodes.configs.items()}
 
-    with pytest.raises(StartError, match="has begun to found the cluster with other directories"):
+    with pytest.raises(Refusal, match="has begun to found the cluster with other directories"):
         asyncio.run(Creator(nodes.machines[1], nodes, Request(nodes.wanted)).run())
     for node in nodes.configs:
         nodes.stop(node)

@@ -1,4 +1,4 @@
-"""Begins the restore of one topic from a backup, over the admin API or the console. Any node accepts it (`broker.backup.topic`)."""
+"""Begins the restore of one topic from a backup, over the admin API or the console. Any node accepts it (`broker.backup.restore.topic`)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
-from broker.backup.adapting import saved_settings
 from broker.backup.archive import BackupError, Damaged, moment
-from broker.backup.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with
-from broker.backup.topic.settings import Definition, define
+from broker.backup.restore.cluster.adapting import saved_settings
+from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with
+from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.levels import RELEASE_0_4, is_finalized, not_finalized_text
 from broker.metadata.operations.restores import FEATURE, StartRestore

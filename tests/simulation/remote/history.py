@@ -12,9 +12,9 @@ from unittest.mock import patch
 import msgspec
 
 from broker.backup.archive import DATA, BackupError
-from broker.backup.filling import End, Filling, Source
-from broker.backup.placing import Seat
-from broker.backup.restoring import first_term, new_image, take_over, write_metadata
+from broker.backup.restore.cluster.filling import End, Filling, Source
+from broker.backup.restore.cluster.metadata import first_term, new_image, take_over, write_metadata
+from broker.backup.restore.cluster.placing import Seat
 from broker.metadata.builder import image_records
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
 from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4

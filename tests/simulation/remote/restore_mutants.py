@@ -1,7 +1,7 @@
 """Mutants of the restore of one topic. CI leaves out those without a finding, which need a long run."""
 
-from broker.backup.topic import reading
-from broker.backup.topic.choosing import SavedTopic
+from broker.backup.restore.topic import reading
+from broker.backup.restore.topic.choosing import SavedTopic
 from broker.node.parts import backups
 from tests.simulation.mutation import Mutant
 

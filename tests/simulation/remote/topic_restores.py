@@ -7,7 +7,7 @@ were told. A topic is either closed to clients, or has exactly these records.
 from dataclasses import dataclass
 
 from broker.backup.archive import Archive, manifest_name
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.metadata import saved_image
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.metadata.operations.operations import NewTopic

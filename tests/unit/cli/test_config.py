@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from broker.config import Seed, TlsConfig, single_node
 from broker.settings.live import static_settings
+from chronik._values.size import size_text
 from cli.config import ConfigError, find_file, load, node_config, resolve
 from cli.config.keys import KEYS
 from cli.config.render import toml_lines
 from cli.config.resolve import parse_seed, split_address
-from cli.sizes import size_text
 
 
 @pytest.fixture

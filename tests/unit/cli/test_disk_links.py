@@ -7,13 +7,13 @@ import sys
 
 import pytest
 
+from broker.backup.restore.nodes.leftovers import leftovers
 from cli import completeness
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables
 from cli.ctl.doctor_disks import check_disks_of_stopped_node
 from cli.disk_links import check_links
 from cli.exits import StartError
-from cli.restoring.leftovers import leftovers
 from cli.start import prepare_directory
 from tests.unit.wal.helpers import open_store
 from wal.filesystem import RealFileSystem

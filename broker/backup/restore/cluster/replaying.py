@@ -14,9 +14,9 @@ import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import BackupError, Chain, Damaged, Manifest, Piece, Start, read_entries
-from broker.backup.downloads import Downloads
-from broker.backup.flushing import Flusher
-from broker.backup.losses import Losses, hole
+from broker.backup.restore.cluster.downloads import Downloads
+from broker.backup.restore.cluster.flushing import Flusher
+from broker.backup.restore.cluster.losses import Losses, hole
 from broker.partition.copy_state import NOT_COPIED, PROMOTED, CopyState
 from broker.partition.partition import Partition, PartitionContext, TopicConfig
 from broker.partition.state import LogStart, StateEncoder, empty_state, encode_command

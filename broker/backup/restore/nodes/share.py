@@ -14,14 +14,14 @@ import msgspec
 from crc32c import crc32c
 
 from broker.backup.archive import BackupError
-from broker.backup.filling import End, Filling, Source
-from broker.backup.restoring import write_metadata
+from broker.backup.restore.cluster.filling import End, Filling, Source
+from broker.backup.restore.cluster.metadata import write_metadata
+from broker.backup.restore.nodes.folder import PLAN, Folder, cluster_of
+from broker.backup.restore.nodes.messages import Filled, Founding, Plan
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore, as_member, new_identity
 from broker.remote.threads import start_thread
 from chronik._kafka.records.reader import newest_timestamp
-from cli.restoring.folder import PLAN, Folder, cluster_of
-from cli.restoring.messages import Filled, Founding, Plan
 from wal.filesystem import RealFileSystem
 from wal.logs.directory import mark_for_ranges
 from wal.logs.store import WalStore

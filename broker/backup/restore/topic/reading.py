@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from broker.backup.archive import Archive, Chain, Damaged, Piece, Start, read_entries
-from broker.backup.topic.allowance import Allowance
+from broker.backup.restore.topic.allowance import Allowance
 from broker.partition.observer import split_state
 from broker.partition.state import decode_command, decode_state
 from broker.partition.tier_state import TierState

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from broker.backup.archive import Manifest, NodeSettings
-from broker.backup.guards import lost_guards
 from broker.backup.node_settings import live_settings
+from broker.backup.restore.cluster.guards import lost_guards
 from broker.config import NodeConfig
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL

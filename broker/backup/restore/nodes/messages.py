@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from broker.backup.filling import End, Outcome
+from broker.backup.restore.cluster.filling import End, Outcome
 from broker.metadata.image import BrokerImage
 
 METHOD_STEP = "restore.step"

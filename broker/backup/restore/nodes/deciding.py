@@ -6,21 +6,21 @@ import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from broker.backup.adapting import adapt
 from broker.backup.archive import Archive, BackupError, Damaged, Manifest
-from broker.backup.filling import Outcome, share_bytes
-from broker.backup.placing import Seat
-from broker.backup.restoring import first_term, image_of, new_image
+from broker.backup.restore.cluster.adapting import adapt
+from broker.backup.restore.cluster.filling import Outcome, share_bytes
+from broker.backup.restore.cluster.metadata import first_term, image_of, new_image
+from broker.backup.restore.cluster.placing import Seat
+from broker.backup.restore.nodes.failures import Cause, Refusal
+from broker.backup.restore.nodes.machine import BEGIN_AGAIN
+from broker.backup.restore.nodes.messages import Founding, Plan, Status, Wanted
+from broker.backup.restore.nodes.report import describe, heading
 from broker.config import WORKER_STRIDE, NodeConfig
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.builder import image_records
 from broker.metadata.planning.reconciler import meta_voters_wanted
 from broker.metadata.records import PrefixClaimed, encode_records
-from cli.exits import Exit, StartError
-from cli.restoring.machine import BEGIN_AGAIN
-from cli.restoring.messages import Founding, Plan, Status, Wanted
-from cli.restoring.report import describe, heading
-from cli.sizes import size_text
+from chronik._values.size import size_text
 from raft.core.replica_id import replica_of
 
 NO_BACKUP = "there is no backup; use the remote.url of a cluster that had remote.backup_interval"
@@ -71,7 +71,7 @@ class Planner:
     token: str
 
     def plan(self, archive: Archive) -> tuple[Plan, Manifest]:
-        """Blocks. Raises BackupError if these nodes cannot take the backup, and StartError if their configuration would make it unsafe."""
+        """Blocks. Raises BackupError if these nodes cannot take the backup, and Refusal if their configuration would make it unsafe."""
         wanted = self.request.wanted
         manifest, skipped = choose(archive, self.request.at_ms, self.request.allows_partial)
         newest = manifest if self.request.at_ms is None else choose(archive, None, allows_partial=True)[0]
@@ -81,7 +81,7 @@ class Planner:
         try:
             adapted = adapt(image, manifest, self.config, len(seats), time.time_ns() // 1_000_000, self.request.takes_over)
         except BackupError as error:
-            raise StartError(Exit.USAGE, f"nothing is restored, because {error}") from error
+            raise Refusal(Cause.USAGE, f"nothing is restored, because {error}") from error
         for node, status in self.statuses.items():
             needed_bytes = sum(share_bytes(image, manifest, broker.node_id) for broker in status.brokers)
             if needed_bytes > status.free_bytes:

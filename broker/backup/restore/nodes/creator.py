@@ -14,21 +14,21 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from broker.backup.archive import MANIFESTS, Archive, BackupError, Manifest, moment
-from broker.backup.filling import End, share_bytes
-from broker.backup.restoring import image_of, take_over
+from broker.backup.restore.cluster.filling import End, share_bytes
+from broker.backup.restore.cluster.metadata import image_of, take_over
+from broker.backup.restore.nodes import deciding
+from broker.backup.restore.nodes.deciding import NO_BACKUP, Planner, Request, agreed
+from broker.backup.restore.nodes.failures import Cause, Refusal
+from broker.backup.restore.nodes.machine import BEGIN_AGAIN, Machine
+from broker.backup.restore.nodes.messages import Founding, Order, Plan, Status
+from broker.backup.restore.nodes.report import Notices, amount, say
+from broker.backup.restore.nodes.seeds import Seeds
+from broker.backup.restore.nodes.share import crc_of
 from broker.config import WORKER_STRIDE
 from broker.metadata.joining.bootstrap import Answer, BootstrapDecision, ClusterInfo, Refuse, Wait
 from broker.metadata.records import PrefixClaimed
 from broker.remote.threads import on_thread
-from cli.exits import Exit, StartError
-from cli.restoring import deciding
-from cli.restoring.deciding import NO_BACKUP, Planner, Request, agreed
-from cli.restoring.machine import BEGIN_AGAIN, Machine
-from cli.restoring.messages import Founding, Order, Plan, Status
-from cli.restoring.report import Notices, amount, say
-from cli.restoring.seeds import Seeds
-from cli.restoring.share import crc_of
-from cli.sizes import size_text
+from chronik._values.size import size_text
 
 DECISION = "decision"
 PAUSE_S_MIN = 0.01
@@ -38,7 +38,7 @@ PAUSE_SHARE = 0.02
 
 
 class Creator:
-    """`run` raises StartError, and the errors of `machine.EXPECTED`."""
+    """`run` raises Refusal, and the errors of `machine.EXPECTED`."""
 
     def __init__(self, machine: Machine, seeds: Seeds, request: Request) -> None:
         self._machine = machine
@@ -75,7 +75,7 @@ class Creator:
         for node, status in statuses.items():
             self._check(node, status, plan)
         if missing := _nodes_of(plan) - {self._node, *self._seeds.others}:
-            raise StartError(Exit.USAGE, f"this restore began with node {min(missing)}, which is no longer in seed_nodes; add it, or {BEGIN_AGAIN}")
+            raise Refusal(Cause.USAGE, f"this restore began with node {min(missing)}, which is no longer in seed_nodes; add it, or {BEGIN_AGAIN}")
         return await on_thread(self._resume, plan)
 
     def _check_bucket(self) -> None:
@@ -97,11 +97,11 @@ class Creator:
             await self._pause()
 
     def _reasons_to_wait(self, answers: Mapping[int, Answer]) -> Collection[str]:
-        """Raises StartError if a seed has a cluster: this node may only have lost its disk, and would take the bucket from the running cluster."""
+        """Raises Refusal if a seed has a cluster: this node may only have lost its disk, and would take the bucket from the running cluster."""
         for node, answer in answers.items():
             if isinstance(answer, ClusterInfo) and answer.cluster_id:
-                raise StartError(
-                    Exit.USAGE,
+                raise Refusal(
+                    Cause.USAGE,
                     f"nothing is restored, because seed {self._seeds.others[node]} belongs to cluster {answer.cluster_id}. "
                     "To replace this node's disk, remove --restore-from and --take-over (docs/operations/disk-lost.md); "
                     "to restore, empty the data directories of all nodes",
@@ -109,7 +109,7 @@ class Creator:
         seeds = self._machine.config.seeds if answers else ()
         decision = BootstrapDecision(self._node, seeds, None, data_exists=False, restoring=True).decide(answers)
         if isinstance(decision, Refuse):
-            raise StartError(Exit.USAGE, decision.text)
+            raise Refusal(Cause.USAGE, decision.text)
         return decision.reasons if isinstance(decision, Wait) else ()
 
     def _begin(self, planner: Planner) -> tuple[Plan, Manifest, PrefixClaimed | None]:
@@ -168,11 +168,11 @@ class Creator:
 
     def _check(self, node: int, status: Status, plan: Plan) -> None:
         if status.cluster_id not in ("", plan.cluster_id):
-            raise StartError(Exit.DATA_DIRECTORY, f"node {node} has a part of another restore; empty its data directory, or {BEGIN_AGAIN}")
+            raise Refusal(Cause.DATA_DIRECTORY, f"node {node} has a part of another restore; empty its data directory, or {BEGIN_AGAIN}")
         planned = [broker for broker in plan.brokers if broker % WORKER_STRIDE == node]
         if planned and len(planned) != len(status.brokers):
             text = f"node {node} has {len(status.brokers)} workers, but began this restore with {len(planned)}"
-            raise StartError(Exit.USAGE, f"{text}; start it with that number, or {BEGIN_AGAIN}")
+            raise Refusal(Cause.USAGE, f"{text}; start it with that number, or {BEGIN_AGAIN}")
 
     # The end
 
@@ -195,15 +195,15 @@ class Creator:
         return isinstance(answer, ClusterInfo) and not answer.restoring
 
     async def _ask(self, orders: Mapping[int, Order]) -> dict[int, Status]:
-        """The statuses of the nodes that answer. Raises StartError if one of them has failed, or wants another backup."""
+        """The statuses of the nodes that answer. Raises Refusal if one of them has failed, or wants another backup."""
         answers = await asyncio.gather(*(self._seeds.step(node, order) for node, order in orders.items()))
         statuses = {node: status for node, status in zip(orders, answers, strict=True) if status is not None}
         for node, status in statuses.items():
             if status.failure is not None:
-                raise StartError(Exit(status.failure.exit_code), ("" if node == self._node else f"node {node}: ") + status.failure.text)
+                raise Refusal(Cause(status.failure.exit_code), ("" if node == self._node else f"node {node}: ") + status.failure.text)
             if status.wanted != self._request.wanted:
                 text = f"node {node} runs with {status.wanted.flags}, and this one with {self._request.wanted.flags}"
-                raise StartError(Exit.USAGE, f"{text}; give all nodes the same")
+                raise Refusal(Cause.USAGE, f"{text}; give all nodes the same")
         return statuses
 
     async def _pause(self, most_s: float = PAUSE_S_MAX) -> None:

@@ -12,8 +12,15 @@ from dataclasses import replace
 from functools import partial
 
 from broker.backup.archive import Archive, BackupError, Damaged, Manifest
-from broker.backup.filling import Source, share_bytes
-from broker.backup.restoring import image_of
+from broker.backup.restore.cluster.filling import Source, share_bytes
+from broker.backup.restore.cluster.metadata import image_of
+from broker.backup.restore.nodes.failures import Cause
+from broker.backup.restore.nodes.folder import cluster_of
+from broker.backup.restore.nodes.leftovers import leftovers
+from broker.backup.restore.nodes.messages import Failure, Filled, Founding, Order, Plan, Status, Wanted
+from broker.backup.restore.nodes.report import REPORT_FILE
+from broker.backup.restore.nodes.share import Share, crc_of
+from broker.backup.restore.nodes.store import PatientStore
 from broker.config import NodeConfig
 from broker.io.links import own_raft_address
 from broker.metadata.advertised import own_address, own_listeners
@@ -24,14 +31,6 @@ from broker.remote.bucket import BucketError, MissingObject
 from broker.remote.threads import start_thread
 from broker.settings.live import static_settings
 from chronik._base.errors import WalError
-from cli.config import kafka_directories
-from cli.exits import Exit
-from cli.restoring.folder import cluster_of
-from cli.restoring.leftovers import leftovers
-from cli.restoring.messages import Failure, Filled, Founding, Order, Plan, Status, Wanted
-from cli.restoring.report import REPORT_FILE
-from cli.restoring.share import Share, crc_of
-from cli.restoring.store import PatientStore
 from wal.filesystem import RealFileSystem, write_durably
 
 MANIFEST = "manifest"
@@ -44,14 +43,15 @@ def failure_of(error: Exception, allows_partial: bool) -> Failure:
     text = f"the restore has failed: {error}"
     if isinstance(error, Damaged) and not allows_partial:
         text += ". If the object cannot be repaired, --allow-partial restores the rest, with another remote.url and without --take-over"
-    return Failure(Exit.UNEXPECTED, text)
+    return Failure(Cause.UNEXPECTED, text)
 
 
 class Machine:
     """`failure`: why this node cannot go on. `has_ended`: it has carried out the founding, and has a `report`."""
 
-    def __init__(self, config: NodeConfig, brokers: Sequence[NodeConfig], wanted: Wanted) -> None:
-        """`brokers`: the configurations of its workers, or `config` alone."""
+    def __init__(self, config: NodeConfig, brokers: Sequence[NodeConfig], wanted: Wanted, before_writing: Callable[[], None] = lambda: None) -> None:
+        """`brokers`: the configurations of its workers, or `config` alone. `before_writing` is called when it accepts a plan, and may block."""
+        self._before_writing = before_writing
         self.config = config
         self.wanted = wanted
         self.store = PatientStore(config.remote, wanted.url)
@@ -83,13 +83,13 @@ class Machine:
         found = [str(path) for share in self.shares if share.plan is None for path in leftovers(share.config)]
         if found:
             text = f"--restore-from needs an empty data directory, but there is data in {', '.join(found)}; choose another or empty it"
-            return Failure(Exit.DATA_DIRECTORY, text)
+            return Failure(Cause.DATA_DIRECTORY, text)
         for share in self.shares:
             unfinished = f"{share.config.data_dir} has an unfinished restore"
             if share.plan is not None and share.plan.wanted != self.wanted:
-                return Failure(Exit.DATA_DIRECTORY, f"{unfinished}; to continue it, use {share.plan.wanted.flags}; {BEGIN_AGAIN}")
+                return Failure(Cause.DATA_DIRECTORY, f"{unfinished}; to continue it, use {share.plan.wanted.flags}; {BEGIN_AGAIN}")
             if share.plan not in (None, self.plan) or share.broker != share.config.node_id:
-                return Failure(Exit.DATA_DIRECTORY, f"{unfinished} of another broker or cluster; empty it")
+                return Failure(Cause.DATA_DIRECTORY, f"{unfinished} of another broker or cluster; empty it")
         return None
 
     def info(self) -> ClusterInfo:
@@ -169,10 +169,7 @@ class Machine:
         """Blocks. From now on, the node resumes this plan and no other."""
         self._manifest = manifest
         (self.config.data_dir / REPORT_FILE).unlink(missing_ok=True)
-        if self.config.kafka_setup:
-            kafka_directories.mark(self.config.data_dir)
-        else:
-            (self.config.data_dir / kafka_directories.MARK).unlink(missing_ok=True)
+        self._before_writing()
         for share in self.shares:
             share.accept(plan)
         if not self.folder.has(MANIFEST):

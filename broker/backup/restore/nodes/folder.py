@@ -9,8 +9,9 @@ from typing import TypeVar
 import msgspec
 from crc32c import crc32c
 
+from broker.backup.restore.nodes.failures import Cause, Refusal
 from broker.metadata.joining.identity import IdentityStore
-from cli.exits import Exit, StartError
+from chronik._base.errors import DataDirectoryError
 from wal.filesystem import RealFileSystem, write_durably
 
 FOLDER = "restore"
@@ -30,7 +31,7 @@ class Folder:
         return (self._path / name).exists()
 
     def load(self, name: str, kind: type[_T]) -> _T | None:
-        """Raises StartError if the file is damaged."""
+        """Raises Refusal if the file is damaged."""
         if not self.has(name):
             return None
         data = (self._path / name).read_bytes()
@@ -38,7 +39,7 @@ class Folder:
             with suppress(msgspec.MsgspecError):
                 return msgspec.msgpack.decode(data[:-4], type=kind)
         text = f"{self._path / name} is damaged or from another version"
-        raise StartError(Exit.DAMAGE, f"{text}; empty {self._data_dir} and start again, and this node downloads its share anew")
+        raise Refusal(Cause.DAMAGE, f"{text}; empty {self._data_dir} and start again, and this node downloads its share anew")
 
     def save(self, name: str, value: object) -> None:
         """Durable on return."""
@@ -75,12 +76,11 @@ def cluster_of(data_dir: Path) -> str:
 
 
 def check_no_restore(data_dir: Path) -> None:
-    """Raises StartError if a restore has begun in the directory, and has not made it a member."""
+    """Raises DataDirectoryError if a restore has begun in the directory, and has not made it a member."""
     folder = Folder(data_dir)
     if not folder.has(PLAN):
         return
-    if cluster_of(data_dir):
-        folder.remove()
-    else:
-        text = f"{data_dir} has an unfinished restore; start with the same --restore-from to continue it, or empty the directory"
-        raise StartError(Exit.DATA_DIRECTORY, text)
+    if not cluster_of(data_dir):
+        advice = "start with the same --restore-from to continue it, or empty the directory"
+        raise DataDirectoryError(f"{data_dir} has an unfinished restore; {advice}")
+    folder.remove()

@@ -9,12 +9,12 @@ from random import Random
 
 import msgspec
 
+from broker.backup.restore.nodes.machine import Machine
+from broker.backup.restore.nodes.messages import METHOD_STEP, Order, Status
+from broker.backup.restore.nodes.report import say
 from broker.io.links import Links
 from broker.metadata.joining.bootstrap import Answer, ClusterInfo, Unreachable
 from broker.metadata.joining.joiner import INFO_TIMEOUT_MS, METHOD_INFO
-from cli.restoring.machine import Machine
-from cli.restoring.messages import METHOD_STEP, Order, Status
-from cli.restoring.report import say
 
 STEP_TIMEOUT_MS = 30_000
 

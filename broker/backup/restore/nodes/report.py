@@ -9,8 +9,8 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from broker.backup.archive import Manifest, moment
-from cli.restoring.messages import Wanted
-from cli.sizes import size_text
+from broker.backup.restore.nodes.messages import Wanted
+from chronik._values.size import size_text
 from raft.core.cluster_id import is_recovery_of
 
 REPORT_FILE = "restored.txt"

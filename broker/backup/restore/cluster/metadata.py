@@ -10,9 +10,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from broker.backup.archive import Manifest
-from broker.backup.flushing import Flusher
-from broker.backup.placing import Seat, place
-from broker.backup.replaying import next_entry
+from broker.backup.restore.cluster.flushing import Flusher
+from broker.backup.restore.cluster.placing import Seat, place
+from broker.backup.restore.cluster.replaying import next_entry
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.prefixes import read_only_prefixes

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.backup.topic.running import NodeRestore, Report, RestoreContext
+from broker.backup.restore.topic.running import NodeRestore, Report, RestoreContext
 from broker.io.links import Links
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage

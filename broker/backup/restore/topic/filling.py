@@ -13,7 +13,7 @@ from contextlib import aclosing
 from msgspec.structs import replace
 
 from broker.backup.archive import Damaged
-from broker.backup.topic.reading import ChainReader, Stretch, position_of
+from broker.backup.restore.topic.reading import ChainReader, Stretch, position_of
 from broker.partition.copy_state import PROMOTED
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.partition import Partition

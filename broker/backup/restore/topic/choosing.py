@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from broker.backup.archive import Archive, Chain, Damaged, Manifest
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.metadata import saved_image
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.records import Restoration
 from broker.remote.bucket import MissingObject, Readable

@@ -7,12 +7,11 @@ from pathlib import Path
 
 from broker.config import NodeConfig
 from broker.metadata.joining.identity import IdentityStore
-from cli.config.kafka_directories import has_data
 from wal.disks import is_content
 from wal.filesystem import RealFileSystem
 from wal.logs.directory import NO_DATA
 
-_OF_A_NODE = ("wal/*", "journal/*", "checkpoint_*", "catalog_*", "quarantine/*", "incarnation*", "promises*")
+_OF_A_NODE = ("format", "node.json", "node.json.copy", "wal/*", "journal/*", "checkpoint_*", "catalog_*", "quarantine/*", "incarnation*", "promises*")
 
 
 def leftovers(config: NodeConfig) -> Iterator[Path]:
@@ -24,7 +23,7 @@ def leftovers(config: NodeConfig) -> Iterator[Path]:
 
 
 def _has_files(directory: Path) -> bool:
-    return has_data(directory) or any(path.name not in NO_DATA for pattern in _OF_A_NODE for path in directory.glob(pattern))
+    return any(path.name not in NO_DATA for pattern in _OF_A_NODE for path in directory.glob(pattern))
 
 
 def _has_only_waited(directory: Path) -> bool:

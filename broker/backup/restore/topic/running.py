@@ -11,10 +11,10 @@ from typing import NamedTuple
 import msgspec
 
 from broker.backup.archive import BackupError, Chain, Damaged
-from broker.backup.topic.allowance import Allowance
-from broker.backup.topic.choosing import SavedTopic, read_saved
-from broker.backup.topic.filling import Filler, Interrupted
-from broker.backup.topic.reading import ChainReader
+from broker.backup.restore.topic.allowance import Allowance
+from broker.backup.restore.topic.choosing import SavedTopic, read_saved
+from broker.backup.restore.topic.filling import Filler, Interrupted
+from broker.backup.restore.topic.reading import ChainReader
 from broker.io.tasks import OneAtATime, Spawn
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.records import Restoration

@@ -8,10 +8,10 @@ from dataclasses import replace
 from functools import partial
 
 from broker.backup.archive import BackupError
+from broker.backup.restore.nodes.report import REPEAT_S, say
 from broker.config import RemoteConfig
 from broker.remote.access import BucketAccess
 from broker.remote.bucket import Bucket, Patience, TransientError, open_bucket
-from cli.restoring.report import REPEAT_S, say
 from wal import system
 
 TROUBLE_S = 15.0

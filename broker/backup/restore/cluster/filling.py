@@ -15,13 +15,13 @@ from functools import partial
 import msgspec
 
 from broker.backup.archive import Archive, BackupError, Chain, Damaged, Manifest, Start, history_checksum, moment
-from broker.backup.downloads import Downloads
-from broker.backup.flushing import Flusher, StartThread
-from broker.backup.losses import Indexes, Losses, whole_spans
 from broker.backup.node_settings import live_settings
-from broker.backup.placing import size_of
-from broker.backup.replaying import apply_entries, begin, empty_at, next_entry, pieces_for, replay
-from broker.backup.restoring import saved_image
+from broker.backup.restore.cluster.downloads import Downloads
+from broker.backup.restore.cluster.flushing import Flusher, StartThread
+from broker.backup.restore.cluster.losses import Indexes, Losses, whole_spans
+from broker.backup.restore.cluster.metadata import saved_image
+from broker.backup.restore.cluster.placing import size_of
+from broker.backup.restore.cluster.replaying import apply_entries, begin, empty_at, next_entry, pieces_for, replay
 from broker.config import NodeConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC

@@ -1,1 +1,0 @@
-"""The parts of `cli.restore` (docs/adr/0103)."""
