@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
 import chronik
 from chronik._packages import CHECKOUT
@@ -52,7 +53,7 @@ def test_make_wheels_builds_a_source_distribution_and_a_pure_wheel(tmp_path):
 
 def resolve(platform, python, *options):
     command = [sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--no-header", "--no-annotate", "-"]
-    command += ["--python", sys.executable, "--python-platform", platform, "--python-version", python, *options]
+    command += ["--python", sys.executable, "--python-version", python, *(["--python-platform", platform] if platform else []), *options]
     environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": OLDEST_MACOS}
     required = "\n".join(PROJECT["dependencies"])
     done = subprocess.run(command, input=required, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False)
@@ -64,7 +65,7 @@ def resolve(platform, python, *options):
 @pytest.mark.parametrize("python", PYTHONS)
 @pytest.mark.parametrize("platform", PLATFORMS)
 def test_each_dependency_that_an_installer_chooses_has_a_wheel(platform, python):
-    """That some older version has one does not help: installers take the newest, and compile it."""
+    """That some older version has one does not help: installers take the newest, and compile it. This is uv in a checkout."""
     assert resolve(platform, python) == resolve(platform, python, "--only-binary", ":all:")
 
 
@@ -73,3 +74,17 @@ def test_each_dependency_that_an_installer_chooses_has_a_wheel(platform, python)
 @pytest.mark.parametrize("platform", PLATFORMS[:2])
 def test_the_pinned_versions_of_a_server_have_wheels(platform, python):
     assert resolve(platform, python, "--only-binary", ":all:", "--constraints", "constraints.txt")
+
+
+def test_no_requirement_of_users_excludes_a_newer_version():
+    """uv applies such a bound on all systems, whatever its marker says."""
+    extras = [one for name, group in PROJECT["optional-dependencies"].items() if name != "dev" for one in group]
+    requirements = map(Requirement, [*PROJECT["dependencies"], *extras])
+    assert [str(one) for one in requirements if any(bound.operator != ">=" for bound in one.specifier)] == []
+
+
+@pytest.mark.long
+def test_uv_locks_the_newest_version_of_each_dependency_in_a_users_project():
+    """It also notices the bounds that dependencies put on each other."""
+    newest = resolve(PLATFORMS[0], PYTHONS[0], "--no-config", "--no-deps")
+    assert set(newest) <= set(resolve(None, PYTHONS[0], "--no-config", "--universal"))

@@ -19,7 +19,6 @@ PROJECT = [f"--editable={CHECKOUT}[dev]"]
 MARKERS = {
     "cryptography": ";sys_platform!='darwin'",
     "fastavro": ";sys_platform!='darwin'",
-    "google-re2": ";sys_platform!='darwin'",
     "contourpy": ";python_version<'3.15'",
     "numpy": ";python_version<'3.15'",
 }
