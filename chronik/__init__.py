@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 __version__ = "0.5.0"
+__all__ = ["SqlError", "SqlWarning", "program", "read_topic", "sql"]
 
 TYPE_CHECKING = False  # without the import of `typing`
 if TYPE_CHECKING:
@@ -17,20 +18,19 @@ if TYPE_CHECKING:
     from chronik._sql.api import SqlWarning as SqlWarning
     from chronik._sql.api import read_topic as read_topic
     from chronik._sql.api import sql as sql
-_SQL_NAMES = ("sql", "read_topic", "SqlError", "SqlWarning")
+else:  # a type checker that sees this function accepts every name
 
+    def __getattr__(name: str) -> object:
+        """Imports the Kafka client only for programs that use it."""
+        if name not in __all__:
+            raise AttributeError(f"module 'chronik' has no attribute {name!r}")
+        from chronik._sql import api
 
-def __getattr__(name: str) -> object:
-    """Imports the Kafka client only for programs that use it."""
-    if name not in _SQL_NAMES:
-        raise AttributeError(f"module 'chronik' has no attribute {name!r}")
-    from chronik._sql import api
-
-    return getattr(api, name)
+        return getattr(api, name)
 
 
 def __dir__() -> list[str]:
-    return [*globals(), *_SQL_NAMES]
+    return list({*globals(), *__all__})
 
 
 def program() -> list[str]:

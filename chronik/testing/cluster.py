@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from chronik.testing.clients import Access
 from chronik.testing.helper import ClusterError, Helper, helper
+from chronik.testing.names import ApiName, ErrorName
 from chronik.testing.records import Headers, data_to_send, headers_to_send, received, timestamp_to_send
 from chronik.testing.records import Record as Record
 from chronik.testing.schemas import Schema
@@ -357,17 +358,17 @@ class Cluster:
 
     # Faults
 
-    def fail(self, api: str, error: str, times: int | None = None) -> Fault:
+    def fail(self, api: ApiName, error: ErrorName, times: int | None = None) -> Fault:
         """Fail the next `times` requests of an API with an error, without executing them: `fail("Produce", "NOT_ENOUGH_REPLICAS", times=2)`."""
-        return Fault(self, self._call("fail", api=api, error=error, times=times or 0))
+        return Fault(self, self._call("fail", api=api, error=error, times=_count(times)))
 
-    def delay(self, api: str, ms: int, times: int | None = None) -> Fault:
+    def delay(self, api: ApiName, ms: int, times: int | None = None) -> Fault:
         """Delay requests of an API before they are executed."""
-        return Fault(self, self._call("fail", api=api, delay_ms=ms, times=times or 0))
+        return Fault(self, self._call("fail", api=api, delay_ms=ms, times=_count(times)))
 
-    def lose_answer(self, api: str, times: int = 1) -> Fault:
+    def lose_answer(self, api: ApiName, times: int = 1) -> Fault:
         """Execute requests, but close the connection instead of responding, so that the client cannot know the result."""
-        return Fault(self, self._call("fail", api=api, lose_answer=True, times=times))
+        return Fault(self, self._call("fail", api=api, lose_answer=True, times=_count(times)))
 
     def drop_connections(self) -> int:
         """Close all client connections; returns their number."""
@@ -391,6 +392,12 @@ def _check_options(users: object, acls: object, tls: object, port: object) -> No
         raise ValueError(f"tls is {tls!r}, but must be False, True or 'mutual'")
     if port is not None and not isinstance(port, int):
         raise TypeError(f"port is {port!r}, but must be a number")
+
+
+def _count(times: int | None) -> int | None:
+    if times is not None and times < 0:
+        raise ValueError(f"times is {times}, but must be 0 or more; None affects all requests until the fault ends")
+    return times
 
 
 def _settings(given: Mapping[str, object] | None) -> dict[str, str]:

@@ -111,6 +111,8 @@ class Helper:
 
     def close(self) -> None:
         """Stop the helper, which removes all nodes and their data."""
+        with suppress(OSError):  # it has ended
+            self._requests.write(b'\n{"call": "exit"}\n')  # it sees no end of its input while a fork of this process has the pipe
         for pipe in (self._requests, self._responses):
             with suppress(OSError):  # it has ended before it has read all
                 pipe.close()

@@ -31,7 +31,7 @@ GATEWAY_CLIENT = "chronik-gateway"
 class Fault(NamedTuple):
     """A fault of API `key`: requests are delayed by `delay_ms`, then fail with `error` (0: none), or lose their response.
 
-    `times`: number of affected requests on all nodes together (0: unlimited). `hits`: a file that grows by one byte for each.
+    `times`: number of affected requests on all nodes together (None: unlimited). `hits`: a file that grows by one byte for each.
     """
 
     key: int
@@ -39,7 +39,7 @@ class Fault(NamedTuple):
     error: int = 0
     delay_ms: int = 0
     lose_answer: bool = False
-    times: int = 0
+    times: int | None = None
     spares_gateway: bool = False
 
     def hit(self) -> bool:
@@ -50,7 +50,7 @@ class Fault(NamedTuple):
         file = os.open(self.hits, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         try:
             system.lock(file, wait=True)
-            if self.times and os.fstat(file).st_size >= self.times:
+            if self.times is not None and os.fstat(file).st_size >= self.times:
                 return False
             os.write(file, b"x")
             return True

@@ -1,7 +1,7 @@
 """Helper process between a test run and its nodes: `chronik-server testing`, started by `chronik.testing` only.
 
 It reads one JSON request per line from its standard input, a pipe, and responds in order. When the test process ends, even by SIGKILL, it removes
-all processes and files that it has created. It detects that end when the pipe is closed or its parent process changes.
+all processes and files that it has created. It detects that end by the call `exit`, when the pipe is closed, or when its parent process changes.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ class Helper:
 
     # Faults
 
-    def fail(self, cluster: int, api: str, times: int, error: str = "", delay_ms: int = 0, lose_answer: bool = False) -> int:
+    def fail(self, cluster: int, api: str, times: int | None, error: str = "", delay_ms: int = 0, lose_answer: bool = False) -> int:
         """Inject a fault; returns its number."""
         key = _key_of(api)
         if error and error not in ErrorCode.__members__:
@@ -342,6 +342,8 @@ def _answer_all(parent: int, helper: Helper) -> None:
                 request = json.loads(line)
             except ValueError:
                 continue  # the test process was interrupted while it sent this
+            if request["call"] == "exit":
+                return
             try:
                 answer = {"result": calls[request["call"]](**request["with"])}
             except (ClusterError, ConfigError, OSError) as error:

@@ -1,7 +1,8 @@
-"""The references of all keys and all metrics match the code. `make generate` rewrites each page below its marker."""
+"""The references of all keys and all metrics, and the fixture's names for faults, match the code. `make generate` rewrites them."""
 
 import json
 import re
+import textwrap
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -10,6 +11,8 @@ import pytest
 from broker.config import Kind
 from broker.mirror.status import PartitionStatus, State
 from broker.node.health import kafka_exporter, metrics, mirrors
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol.api_keys import APIS
 from cli.config.keys import KEYS
 from supervisor import stats
 from tests.unit.node.status_stand_in import node, run  # noqa: F401
@@ -78,3 +81,16 @@ def test_the_page_of_metrics_is_up_to_date(compare, node):  # noqa: F811
         "Names of kafka_exporter": metric_rows(kafka_exporter, kafka_exporter.families(member, node.image, 1, is_controller=True)),
     }
     compare(DOCS / "reference" / "metrics.md", ("metric", "type", "labels", "meaning"), sections)
+
+
+def test_the_names_for_faults_are_up_to_date(pytestconfig):
+    text = (
+        '"""The names that faults accept, for type checkers and editors. Written by `make generate`."""\n\nfrom typing import Literal\n\n# fmt: off\n'
+    )
+    for kind, names in (("ApiName", [api.name for api in APIS.values()]), ("ErrorName", ErrorCode.__members__)):
+        lines = textwrap.wrap(" ".join(f'"{name}",' for name in names), 140)
+        text += f"{kind} = Literal[\n" + "".join(f"    {line}\n" for line in lines) + "]\n"
+    module = DOCS.parent / "chronik" / "testing" / "names.py"
+    if pytestconfig.getoption("--rewrite-golden", default=False):
+        module.write_text(text)
+    assert module.read_text() == text, "run `make generate`"

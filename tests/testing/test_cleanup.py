@@ -114,3 +114,21 @@ with Cluster() as kafka:
     assert done.returncode == 0, done.stderr
     assert "the process that runs the brokers exited with status -9" in done.stdout
     assert not list(tmp_path.iterdir())
+
+
+def test_the_helper_ends_in_order_while_a_fork_has_its_pipes(tmp_path):
+    code = """
+import multiprocessing, time
+from chronik.testing import Cluster, helper
+
+helper.STOP_S = 50
+with Cluster() as kafka:
+    multiprocessing.get_context("fork").Process(target=time.sleep, args=(120,), daemon=True).start()
+running = helper.helper()
+running.close()
+print(running._process.returncode)
+"""
+    environment = {**os.environ, "TMPDIR": str(tmp_path), "PYTHONPATH": str(Path(__file__).parents[2])}
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment, cwd=tmp_path, timeout=100, check=False)
+    assert done.stdout == "0\n", done.stderr
+    assert not list(tmp_path.iterdir())

@@ -172,3 +172,14 @@ def test_a_misspelt_fault_is_refused_with_a_suggestion(kafka: Cluster) -> None:
         kafka.fail(api="Produce", error="NOT_ENOUGH_REPLICA")
     with pytest.raises(ClusterError, match="there is no node 4; the cluster has nodes 1 to 1"):
         kafka.kill(4)
+
+
+def test_a_fault_for_no_request_affects_none(kafka):
+    kafka.create_topic("orders")
+    faults = [kafka.fail("Produce", "INVALID_RECORD", times=0), kafka.delay("Produce", 60_000, times=0), kafka.lose_answer("Produce", times=0)]
+    producer = KafkaProducer(bootstrap_servers=kafka.bootstrap_servers, retries=0, enable_idempotence=False)
+    assert producer.send("orders", b"one").get(20).offset == 0
+    producer.close()
+    assert [fault.hits for fault in faults] == [0, 0, 0]
+    with pytest.raises(ValueError, match="times is -1, but must be 0 or more"):
+        kafka.fail("Produce", "INVALID_RECORD", times=-1)
