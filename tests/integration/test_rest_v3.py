@@ -2,6 +2,7 @@
 
 import httpx
 import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from chronik.testing import Cluster
 from tests.integration.rest import typed
@@ -76,6 +77,48 @@ def test_settings_are_set_and_reset(http, path, name, source):
     assert own_value() == "2000000"
     assert http.delete(f"{path}/{name}").status_code == 204
     assert own_value() is None and code(http.get(f"{path}/no.such.setting")) == 404
+
+
+def test_several_topics_are_changed_at_once(node, http):
+    def alter(values, **more):
+        data = [{"topic_name": topic, "configs": [{"name": "retention.ms", "value": value}]} for topic, value in values]
+        return http.post("/topics/-/configs:alter", json={"data": data, **more})
+
+    def retentions():
+        return [http.get(f"topics/{topic}/configs/retention.ms").json()["value"] for topic in ("left", "right")]
+
+    for topic in ("left", "right"):
+        node.create_topic(topic)
+    assert alter([("left", 1), ("right", 2)]).status_code == 204
+    assert alter([("left", 3)], validate_only=True).status_code == 204
+    assert code(alter([("left", 4), ("missing", 4)])) == 40403
+    assert code(alter([("left", 5), ("right", None)])) == code(alter([("left", 6), ("left", 7)])) == 400
+    assert retentions() == ["1", "2"]
+    partly = alter([("left", "many"), ("right", 8)])
+    assert (partly.status_code, [(one["topic_name"], one["error_code"]) for one in partly.json()["failures"]]) == (207, [("left", 40002)])
+    assert retentions() == ["1", "8"]
+
+
+def test_lags_are_sorted_and_leave_out_open_transactions_and_deleted_topics():
+    with Cluster() as kafka, httpx.Client(timeout=90, trust_env=False) as http:
+        kafka.create_topic("orders", 3)
+        kafka.create_topic("old")
+        for partition, count in enumerate((1, 5, 1)):
+            kafka.produce("orders", *["tea"] * count, partition=partition)
+        consumer = Consumer({**kafka.confluent_config(), "group.id": "billing"})
+        consumer.commit(offsets=[TopicPartition("old", 0, 0), *(TopicPartition("orders", one, 0) for one in range(3))], asynchronous=False)
+        consumer.close()
+        producer = Producer({**kafka.confluent_config(), "transactional.id": "shop"})
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        producer.produce("orders", b"open", partition=2)
+        assert producer.flush(60) == 0
+        group = http.get(f"{kafka.rest_proxy_urls[0]}/v3/clusters").json()["data"][0]["consumer_groups"]["related"] + "/billing"
+        kafka.delete_topic("old")
+        lags = http.get(f"{group}/lags").json()["data"]
+        assert [(one["partition_id"], one["log_end_offset"], one["lag"]) for one in lags] == [(1, 5, 5), (0, 1, 1), (2, 1, 1)]
+        assert http.get(f"{group}/lag-summary").json()["total_lag"] == 7
+        producer.abort_transaction(60)
 
 
 def test_a_group_shows_its_members_and_lag_and_every_link_leads_to_its_resource(node, http):

@@ -7,12 +7,14 @@ from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from msgspec import Struct
+from starlette.responses import Response
 from starlette.routing import Route
 
 from chronik._formats import exact_json
 from chronik._kafka.client.administration import topics
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
-from gateway.rest.errors import Code, RestError
+from gateway.rest.bodies import PLAIN, answer
+from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.v3.calls import CLUSTER, Call, Path, Resource, only, route
 from gateway.rest.v3.cluster import find_broker
 
@@ -46,6 +48,16 @@ class _Change(Setting, kw_only=True):
 
 class _Changes(Struct):
     data: list[_Change]
+    validate_only: bool | None = None
+
+
+class _TopicChanges(Struct):
+    topic_name: str
+    configs: list[_Change]
+
+
+class _ChangesOfTopics(Struct):
+    data: list[_TopicChanges]
     validate_only: bool | None = None
 
 
@@ -109,9 +121,30 @@ def _reset(call: Call, owner: _Owner, name: str) -> None:
 
 def _alter(call: Call, owner: _Owner) -> None:
     changes = call.body(_Changes)
-    new = {one.name: one.text(one.name) for one in changes.data if one.operation != "DELETE"}
-    unset = [one.name for one in changes.data if one.operation == "DELETE"]
-    topics.change_settings(call.client, owner.kind, owner.name, new, unset, bool(changes.validate_only))
+    topics.change_settings(call.client, owner.kind, owner.name, *_new_and_unset(changes.data), bool(changes.validate_only))
+
+
+def _new_and_unset(changes: list[_Change]) -> tuple[dict[str, str], list[str]]:
+    new = {one.name: one.text(one.name) for one in changes if one.operation != "DELETE"}
+    return new, [one.name for one in changes if one.operation == "DELETE"]
+
+
+def _alter_topics(call: Call) -> Response | None:
+    """Changes nothing if a topic is missing. Otherwise each topic succeeds or fails by itself, and status 207 lists the failures."""
+    body = call.body(_ChangesOfTopics)
+    wanted = {one.topic_name: _new_and_unset(one.configs) for one in body.data}
+    if len(wanted) < len(body.data):
+        raise RestError(Code.BAD_REQUEST, "A topic is named twice; put all its changes into one entry")
+    for topic in wanted:
+        topics.describe_settings(call.client, "topic", topic)  # raises for a missing topic
+    failures = []
+    for topic, (new, unset) in wanted.items():
+        try:
+            topics.change_settings(call.client, "topic", topic, new, unset, bool(body.validate_only))
+        except EXPECTED as cause:
+            error = translate(cause)
+            failures.append({"topic_name": topic, "error_code": error.code, "message": str(error)})
+    return answer({"failures": failures}, PLAIN, 207) if failures else None
 
 
 def _of_every_topic(call: Call) -> Resource:
@@ -138,6 +171,7 @@ def _routes(path: str, find_owner: Callable[..., _Owner]) -> Iterator[Route]:
 
 routes = [
     route("GET", CLUSTER + "/topics/-/configs", _of_every_topic),
+    route("POST", CLUSTER + "/topics/-/configs:alter", _alter_topics),
     route("GET", CLUSTER + "/brokers/-/configs", _of_every_broker),
     *_routes(CLUSTER + "/topics/{topic}/configs", _topic),
     *_routes(CLUSTER + "/brokers/{broker:int}/configs", _broker),

@@ -8,6 +8,7 @@ from typing import Any
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.group_members import DEAD_VERSION, describe_members
 from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from gateway.rest.errors import Code, RestError
@@ -17,6 +18,7 @@ _GROUP = CLUSTER + "/consumer-groups/{group}"
 _ASSIGNMENTS = _GROUP + "/consumers/{consumer}/assignments"
 _PLACE = "/{topic}/partitions/{partition:int}"
 _TYPES = ("classic", "consumer")
+_READ_COMMITTED = 1
 _NOBODY = {"member": "", "instance": None, "client": ""}
 
 Row = dict[str, Any]
@@ -125,13 +127,22 @@ def _assignment(call: Call, group: str, consumer: str, topic: str, partition: in
 
 
 def _lags(call: Call, group: str) -> Resource:
-    """Of the partitions with a committed offset."""
+    """Of the partitions with a committed offset, the largest first. Records of open transactions are no lag."""
     owners = {(one["topic"], one["partition"]): member for member in _describe(call, group)["members"] for one in member["assignment"]}
-    rows = groups.lags(call.client, groups.committed(call.client, group))
+    rows = groups.lags(call.client, _offsets(call, group), isolation=_READ_COMMITTED)
     if not rows:
         raise RestError(Code.NOT_FOUND, f"Consumer group {group} has no committed offsets")
     lags = [_shown_lag(call, group, row, owners.get((row["topic"], row["partition"]), _NOBODY)) for row in rows]
+    lags.sort(key=lambda one: (-one["lag"], one["topic_name"], one["partition_id"]))
     return call.collection("ConsumerLag", ("consumer-groups", group, "lags"), lags)
+
+
+def _offsets(call: Call, group: str) -> dict[TopicPartition, int]:
+    """Without those of deleted topics, which a coordinator keeps for a while."""
+    offsets = groups.committed(call.client, group)
+    topics = call.client.metadata({topic for topic, _ in offsets}).topics if offsets else []
+    deleted = {topic.name for topic in topics if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+    return {tp: offset for tp, offset in offsets.items() if tp[0] not in deleted}
 
 
 def _shown_lag(call: Call, group: str, row: Row, owner: Row) -> Resource:

@@ -131,7 +131,7 @@ def _listed(client: Client, group: str) -> Row:
     raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "there is no such group; `kraft-ctl group list` shows those that exist")
 
 
-def lags(client: Client, offsets: Mapping[TopicPartition, int], more: Iterable[TopicPartition] = ()) -> list[Row]:
+def lags(client: Client, offsets: Mapping[TopicPartition, int], more: Iterable[TopicPartition] = (), isolation: int = 0) -> list[Row]:
     """Committed offset, end and lag of each partition. Those in `more` may have no committed offset. Partitions of deleted topics have no end."""
     tps = sorted({*offsets, *more})
     existing = {
@@ -140,7 +140,7 @@ def lags(client: Client, offsets: Mapping[TopicPartition, int], more: Iterable[T
         for partition in topic.partitions
         if partition.leader_id in client.brokers
     }
-    ends = list_offsets(client, {tp: LATEST for tp in tps if tp in existing})
+    ends = list_offsets(client, {tp: LATEST for tp in tps if tp in existing}, isolation)
     rows = []
     for tp in tps:
         offset, end = offsets.get(tp), ends.get(tp)
