@@ -15,6 +15,9 @@ USAGE = 2  # same as `cli.exits.Exit.USAGE`, which is not importable yet
 
 def main() -> None:
     """Run `chronik-server` with the arguments of this process, and exit."""
+    if sys.getfilesystemencoding() == "ascii" and os.environ.get("PYTHONUTF8") != "1":
+        # Configuration files are UTF-8, so Python could open no path in them that has other letters. It sets the encoding only at its start.
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], {**os.environ, "PYTHONUTF8": "1"})
     try:
         activate(os.environ.get(VARIABLE) or "auto")
     except CompiledError as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,7 +24,7 @@ from broker.io.machine import lack_of_memory, memory_bytes
 from chronik import _processes as processes
 from cli.config import ConfigError
 from cli.config.keys import KEYS
-from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
+from cli.exits import Exit, StartError, check_port, ctl_command, describe_exit, next_command, shown
 from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
 from cli.testing.ports import Reservation
@@ -36,6 +37,8 @@ STOP_SECONDS = 10.0
 READY_SECONDS = 60.0
 LOG_SIZE_MAX_BYTES = 16 * 1024 * 1024
 RESTART_SECONDS, RESTART_SECONDS_MAX, HEALTHY_SECONDS = 1.0, 30.0, 60.0
+UNDECODABLE = re.compile("[\ud800-\udfff]")
+"""Python's stand-ins for the bytes of a path that its encoding does not have."""
 OPEN_PORTS = (
     "warning: Kafka, schema registry and REST proxy are open on {host}. Unless you have set up logins and ACLs, whoever reaches them can read, write "
     "and delete all topics and schemas, and change settings and users. The admin API, the console and Raft stay on 127.0.0.1."
@@ -132,6 +135,8 @@ def make_plans(options: DevOptions) -> list[NodePlan]:
     if options.workers > 1 and not system.LINUX:
         raise ConfigError([f"--workers is {options.workers}, but workers need Linux; leave it out, and choose more nodes with --nodes"])
     root = options.data_dir.absolute()
+    if UNDECODABLE.search(str(root)):
+        raise ConfigError([f"the path {str(root)!a} is not valid text, so no configuration file can name it; choose another --data-dir"])
     plans = [
         NodePlan(
             number + 1,
@@ -224,6 +229,12 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
     temporary = plan.config_path.with_suffix(".tmp")
     temporary.write_text("\n".join(lines) + "\n", encoding="utf-8")
     temporary.replace(plan.config_path)
+
+
+def hide_from_git(root: Path) -> None:
+    """Keep the cluster's files out of the user's commits, unless the directory has other files too."""
+    if all(re.fullmatch(r"node-\d+|bucket", path.name) for path in root.iterdir()):
+        (root / ".gitignore").write_text("# Written by chronik-server dev.\n*\n", encoding="utf-8")
 
 
 _FROM_FILE = (
@@ -377,6 +388,7 @@ class DevCluster:
                 self._print(f"port {plan.admin_port + 1} is taken; the schema registry of node {plan.node_id} is at {plan.registry_url}")
             try:
                 write_config(plan, self._plans, self._options.kafka_settings)
+                hide_from_git(plan.directory.parent)
             except OSError as error:
                 raise StartError(
                     Exit.DATA_DIRECTORY, f"{plan.directory} is not writable: {error.strerror}; choose another with --data-dir"
@@ -447,9 +459,10 @@ class DevCluster:
             f"  data and logs      {shown(self._options.data_dir.absolute())} (node-1/node.log)",
             "",
             *([f"  workers:  curl http://{HOST}:{first.api_port}/stats"] if first.workers > 1 else []),
-            f"  look:     curl http://{HOST}:{first.admin_port}/admin/cluster/members",
-            f"  produce:  echo hello | kcat -b {first.kafka_address} -t greetings -P",
-            f"  consume:  kcat -b {first.kafka_address} -t greetings -C -e",
+            f"  create:   {ctl_command('topic', 'create', 'greetings', '-b', first.kafka_address)}",
+            f"  produce:  echo hello | {ctl_command('produce', 'greetings', '-b', first.kafka_address)}",
+            f"  consume:  {ctl_command('consume', 'greetings', '--last', '1', '-b', first.kafka_address)}",
+            f"  look:     {ctl_command('status', '--admin', f'{HOST}:{first.admin_port}')}",
         ]
         print("\n".join(lines), flush=True)
 

@@ -55,15 +55,25 @@ def shown(path: Path) -> str:
 
 def next_command(*arguments: str) -> str:
     """A command line of this installation that the user can paste: `chronik-server` alone works only if its directory is on the PATH."""
-    import shutil  # slow to import, and needed only for messages
-
     script = Path(sys.argv[0]).absolute()
     if script.name != system.program_name(command_name()):
         script = Path(sys.executable).with_name(system.program_name("chronik-server"))
     if not script.exists():
         return system.command_line([*chronik.program(), *arguments])
+    return system.command_line([_callable_name(script), *arguments])
+
+
+def ctl_command(*arguments: str) -> str:
+    """The same for `kraft-ctl`."""
+    script = Path(sys.executable).with_name(system.program_name("kraft-ctl"))
+    return system.command_line([_callable_name(script) if script.exists() else "kraft-ctl", *arguments])
+
+
+def _callable_name(script: Path) -> str:
+    import shutil  # slow to import, and needed only for messages
+
     found = shutil.which(script.name)
-    return system.command_line([script.name if found and Path(found).samefile(script) else shown(script), *arguments])
+    return script.name if found and Path(found).samefile(script) else shown(script)
 
 
 def describe_exit(code: int) -> str:
@@ -104,21 +114,40 @@ def port_owner(port: int) -> str:
 
 def check_port(host: str, port: int, flag: str) -> None:
     """Raise StartError when `port` cannot be bound. `flag`: the option that sets the port, for the error text."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            system.allow_rebinding(probe)
-            probe.bind((host, port))
+        _bind(host, port)
+        if not system.LINUX:
+            _check_overlapping(host, port)
     except socket.gaierror as error:
         raise StartError(Exit.USAGE, f"Address {host} cannot be resolved: {error.strerror}; bind 0.0.0.0 or an address of this machine") from error
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise StartError(Exit.PORT_IN_USE, f"Port {port} already in use by {port_owner(port)}; stop it or choose another with {flag}") from error
+        if error.errno == errno.EACCES and system.WINDOWS:
+            cause = "is reserved by Windows, usually for Hyper-V or WSL, or by another program"
+            advice = f"choose another with {flag}, outside the ranges of: netsh interface ipv4 show excludedportrange protocol=tcp"
+            raise StartError(Exit.PORT_IN_USE, f"Port {port} {cause}; {advice}") from error
         if error.errno == errno.EACCES:
             raise StartError(Exit.PORT_IN_USE, f"Port {port} needs privileges that this user lacks; choose one above 1023 with {flag}") from error
         raise StartError(
             Exit.USAGE, f"Address {host}:{port} cannot be bound: {error.strerror}; bind 0.0.0.0 or an address of this machine"
         ) from error
+
+
+def _bind(host: str, port: int) -> None:
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as probe:
+        system.allow_rebinding(probe)
+        probe.bind((host, port))
+
+
+def _check_overlapping(host: str, port: int) -> None:
+    """macOS and Windows let one program bind all addresses, and another a single one. The second would take the clients of the first."""
+    everywhere, loopback = ("::", "::1") if ":" in host else ("0.0.0.0", "127.0.0.1")
+    try:
+        _bind(loopback if host in (everywhere, "") else everywhere, port)
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            raise
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:

@@ -359,7 +359,8 @@ else:
         return _has_events(connection.fileno(), select.POLLIN)
 
     def is_closed_by_peer(fd: int) -> bool:
-        return _has_events(fd, getattr(select, "POLLRDHUP", 0))  # a reset is always reported
+        """macOS has no POLLRDHUP. It reports POLLHUP in that case, but only when asked for it."""
+        return _has_events(fd, getattr(select, "POLLRDHUP", select.POLLHUP))
 
     def _has_events(fd: int, wanted: int) -> bool:
         events = select.poll()

@@ -1,7 +1,10 @@
 """`chronik-server dev`: when it reports that it is ready, and what `--host` opens."""
 
 import asyncio
+import os
+import re
 import socket
+import subprocess
 import sys
 import urllib.request
 from contextlib import closing
@@ -10,6 +13,7 @@ from functools import partial
 import psutil
 import pytest
 
+import chronik
 from admin_api.server import serve
 from benchmarks.ports import free_base
 from broker.node.node import run_node
@@ -63,3 +67,26 @@ def test_a_host_opens_the_ports_of_applications_and_no_others(tmp_path):
 def test_a_wrong_host_is_refused(host, advertised, text):
     with pytest.raises(ConfigError, match=text):
         read_hosts(host, advertised, ("--host", "--advertised-host"))
+
+
+@pytest.mark.slow
+def test_the_commands_of_the_banner_work_and_so_does_any_path_in_an_ascii_locale(tmp_path):
+    base = free_base([0, 1, 5])
+    folder = tmp_path / "café"
+    folder.mkdir()
+    only_ascii = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "PYTHONIOENCODING": "ascii"}
+    command = [*chronik.program(), "dev", "--nodes", "1", "--kafka-port", str(base), "--admin-port", str(base + 5), "--data-dir", folder]
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | only_ascii, stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            banner = ""
+            while "look:" not in banner:
+                line = dev.stdout.readline()
+                assert line, banner
+                banner += line
+            steps = dict(re.findall(r"^  (\w+): +(.*kraft-ctl .*)", banner, re.MULTILINE))
+            printed = {name: subprocess.check_output(line, shell=True, cwd=tmp_path, text=True) for name, line in steps.items()}
+        finally:
+            dev.terminate()
+    assert list(printed) == ["create", "produce", "consume", "look"]
+    assert "hello" in printed["consume"]
+    assert (folder / "node-1" / "data").is_dir()

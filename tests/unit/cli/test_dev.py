@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import sys
 import tomllib
 from dataclasses import replace
@@ -258,3 +259,25 @@ async def test_ports_of_outgoing_connections_cause_a_warning(options, capsys, mo
     assert f"port {port + 20} is in the range of outgoing connections ({port + 20} to {port + 30})" in printed.err
     cluster.stop()
     await running
+
+
+@pytest.mark.parametrize("has_other_files", [False, True])
+async def test_git_sees_only_the_users_own_files(options, capsys, has_other_files):
+    project = options.data_dir.parent
+    subprocess.run(["git", "init", "--quiet", project], check=True)
+    if has_other_files:
+        options.data_dir.mkdir()
+        (options.data_dir / "notes.txt").touch()
+    cluster = DevCluster(options, command({}))
+    running = asyncio.ensure_future(cluster.run())
+    printed = Printed(capsys)
+    await until(lambda: printed.out)
+    cluster.stop()
+    assert await running == Exit.OK
+    seen = subprocess.check_output(["git", "ls-files", "--others", "--exclude-standard"], cwd=project, text=True).split()
+    assert "dev/notes.txt" in seen if has_other_files else seen == []
+
+
+def test_a_path_that_is_no_text_is_refused(tmp_path):
+    with pytest.raises(ConfigError, match="is not valid text"):
+        make_plans(DevOptions(data_dir=tmp_path / os.fsdecode(b"caf\xe9")))
