@@ -8,20 +8,42 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
-# List the targets.
-help:
-	@awk '/^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "%-14s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
+.DEFAULT_GOAL := help
 
-$(STAMP): WANTED := --no-compile -e '.[dev]'
-$(STAMP)-cluster: WANTED := -e . kafka-python
-$(STAMP) $(STAMP)-cluster: pyproject.toml constraints.txt
-	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is needed; set PYTHON=python3.11" if sys.version_info < (3, 11) else 0)'
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install --quiet --disable-pip-version-check $(WANTED)
+CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is needed; set PYTHON=python3.11" if sys.version_info < (3, 11) else 0)'
+PIP_OPTIONS := --quiet --disable-pip-version-check --prefer-binary
+WITH_PIP = { test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV); } && PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install $(PIP_OPTIONS)
+# uv installs five times as fast. It does not read pip's configuration, so it gets the index from there.
+WITH_UV = export PATH="$$PATH:$(BIN)" UV_INDEX_URL="$${UV_INDEX_URL:-$${PIP_INDEX_URL:-$$($(PYTHON) -m pip config get global.index-url 2>/dev/null)}}"; \
+	{ command -v uv >/dev/null || $(PYTHON) -m pip --python $(BIN)/python install $(PIP_OPTIONS) --constraint constraints.txt uv; } \
+	&& uv pip install --quiet --python $(BIN)/python --constraints constraints.txt pip
+
+$(STAMP): pyproject.toml constraints.txt
+	$(CHECK_PYTHON)
+	$(WITH_PIP) --no-compile -e '.[dev]'
 	touch $@ $(STAMP)-cluster
 
-# Install Chronik and the development tools into .venv.
-setup: $(STAMP)
+$(STAMP)-cluster: pyproject.toml constraints.txt
+	@$(CHECK_PYTHON)
+	@echo "Installing Chronik into $(VENV)"
+	@test -x $(BIN)/python || $(PYTHON) -m venv --without-pip $(VENV)
+	@($(WITH_UV) -e . kafka-python) || { echo "uv could not install it, so pip does, which takes a minute"; $(WITH_PIP) -e . kafka-python; }
+	@touch $@
+
+## Use
+
+# List the targets.
+help:
+	@awk '/^## / { printf "%s%s\n", groups++ ? "\n" : "", substr($$0, 4) } /^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "  %-14s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
+
+# Start three nodes on this machine. It installs only the broker, and one client for first steps.
+cluster: $(STAMP)-cluster
+	$(BIN)/chronik-server dev --nodes 3
+
+# Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
+docs: $(STAMP)
+	rm -rf build/site
+	$(BIN)/python -m sphinx --quiet --jobs auto --fail-on-warning --conf-dir docs . build/site
 
 # Build the wheel, with compiled hot modules. Nodes of this checkout run them until a source changes (docs/adr/0045).
 compiled: $(STAMP)
@@ -31,72 +53,36 @@ compiled: $(STAMP)
 wheels: $(STAMP)
 	$(BIN)/python -m tools.wheels $(PYTHONS)
 
-# Start three nodes on this machine. It installs only the broker, and one client for first steps.
-cluster: $(STAMP)-cluster
-	$(BIN)/chronik-server dev --nodes 3
+## Develop
 
-RUN := $(BIN)/python -m tests.run
+# Install Chronik and the development tools into .venv.
+setup: $(STAMP)
 
-# Quick tests of every layer, and real clusters of three nodes. Random tests try a tenth of their examples; TEST_EXAMPLES=all runs them all.
-test: $(STAMP)
-	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m 'not slow and not long'
+# Format the code.
+format: $(STAMP)
+	$(BIN)/ruff format .
+	$(BIN)/ruff check --fix .
 
-# The other tests of CI: kills, upgrades and restores of real nodes, mutants, the wheel. With a C compiler, the nodes run compiled.
-test-slow: $(STAMP)
-	-$(BIN)/python -m tests.packaging.build
-	CHRONIK_COMPILED=auto $(RUN) -m 'slow and not long'
+PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local)\.py'
 
-# The quick tests on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
-test-newest: $(STAMP)
-	TEST_EXAMPLES=few $(BIN)/python -m tests.packaging.newest -m 'not slow and not long'
+# Check format, lint, types, layers and generated code.
+check: $(STAMP)
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/mypy
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
+	$(BIN)/lint-imports
+	$(BIN)/python -m tools.codec --check
+	$(BIN)/python -m tools.apis_page --check
+	$(BIN)/python -m tools.grpc_code --check
 
-# An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
-test-newcomer: $(STAMP)
-	$(BIN)/python -m pytest tests/packaging/test_newcomer.py
-
-# Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
-test-long: $(STAMP)
-	$(BIN)/python -m pytest -m long
-
-RELEASE_CHECKS := test-long test-windows test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
-
-# Everything that CI leaves out, for many hours. It goes on after a failure, and lists what failed. Parts that need root, Java or Go say when they are skipped.
-release-check: $(STAMP)
-	@failed=; for target in $(RELEASE_CHECKS) $(foreach suite,$(SUITES),'conformance SUITE=$(suite)'); do \
-		$(MAKE) $$target || failed="$$failed\n  make $$target"; \
-	done; \
-	if [ -n "$$failed" ]; then printf "FAILED:$$failed\n"; exit 1; fi; \
-	echo "No check has failed. Search the output for SKIPPED to see what could not run here."
-
-# The tests of tests/systems with a Python for Windows, from a wheel. Needs Wine and micromamba, or says so. TESTS='-k tutorial' selects some.
-test-windows: $(STAMP)
-	$(BIN)/python -m tests.windows.run $(TESTS)
-
-# The property tests with new random examples; elsewhere they are seeded.
-test-random: $(STAMP)
-	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'not long' -n logical tests/property tests/unit
-
-# Real nodes with what docker-compose.yml and the Helm chart render, the chart against Kubernetes' control plane, and the alerts. Names missing tools.
-containers: $(STAMP)
-	$(BIN)/python -m pytest -m long -rs tests/containers
-	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
-
-# Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
-test-fast: $(STAMP)
-	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
-
-# The tests of CI on the compiled modules. TESTS='tests/unit tests/property' selects some.
-test-compiled: compiled
-	CHRONIK_COMPILED=1 $(BIN)/python -m pytest -m 'not long' $(TESTS)
-
-# Tests with the oldest and with the newest dependencies that pyproject.toml allows. VERSIONS=oldest selects one.
-test-versions: $(STAMP)
-	$(BIN)/python -m tests.packaging.versions $(or $(VERSIONS),oldest newest)
-
-# Update constraints.txt, show the differences, install the new versions and run all checks and tests.
-upgrade: $(STAMP)
-	$(BIN)/python -m tests.packaging.versions upgrade
-	$(MAKE) check test test-slow
+# Write the codec, gRPC's code and the reference pages again.
+generate: $(STAMP)
+	$(BIN)/python -m tools.codec
+	$(BIN)/python -m tools.apis_page
+	$(BIN)/python -m tools.grpc_code
+	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
 
 web/node_modules/.package-lock.json: web/package-lock.json
 	cd web && npm ci --ignore-scripts --no-audit --no-fund
@@ -114,24 +100,72 @@ check-console: web/node_modules/.package-lock.json
 	cd web && npm run --silent check
 endif
 
-PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local)\.py'
+# Update constraints.txt, show the differences, install the new versions and run all checks and tests.
+upgrade: $(STAMP)
+	$(BIN)/python -m tests.packaging.versions upgrade
+	$(MAKE) check test test-slow
 
-# Check format, lint, types, layers and generated code.
-check: $(STAMP)
-	$(BIN)/ruff format --check .
-	$(BIN)/ruff check .
-	$(BIN)/mypy
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
-	$(BIN)/lint-imports
-	$(BIN)/python -m tools.codec --check
-	$(BIN)/python -m tools.apis_page --check
-	$(BIN)/python -m tools.grpc_code --check
+## Tests of CI
 
-# Format the code.
-format: $(STAMP)
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
+RUN := $(BIN)/python -m tests.run
+
+# Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
+test-fast: $(STAMP)
+	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
+
+# Quick tests of every layer, and real clusters of three nodes. Random tests try a tenth of their examples; TEST_EXAMPLES=all runs them all.
+test: $(STAMP)
+	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m 'not slow and not long'
+
+# The quick tests on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
+test-newest: $(STAMP)
+	TEST_EXAMPLES=few $(BIN)/python -m tests.packaging.newest -m 'not slow and not long'
+
+# The other tests of CI: kills, upgrades and restores of real nodes, mutants, the wheel. With a C compiler, the nodes run compiled.
+test-slow: $(STAMP)
+	-$(BIN)/python -m tests.packaging.build
+	CHRONIK_COMPILED=auto $(RUN) -m 'slow and not long'
+
+## Longer tests
+
+RELEASE_CHECKS := test-long test-windows test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
+
+# Everything that CI leaves out, for many hours. It goes on after a failure, and lists what failed. Parts that need root, Java or Go say when they are skipped.
+release-check: $(STAMP)
+	@failed=; for target in $(RELEASE_CHECKS) $(foreach suite,$(SUITES),'conformance SUITE=$(suite)'); do \
+		$(MAKE) $$target || failed="$$failed\n  make $$target"; \
+	done; \
+	if [ -n "$$failed" ]; then printf "FAILED:$$failed\n"; exit 1; fi; \
+	echo "No check has failed. Search the output for SKIPPED to see what could not run here."
+
+# Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
+test-long: $(STAMP)
+	$(BIN)/python -m pytest -m long
+
+# An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
+test-newcomer: $(STAMP)
+	$(BIN)/python -m pytest tests/packaging/test_newcomer.py
+
+# The tests of tests/systems with a Python for Windows, from a wheel. Needs Wine and micromamba, or says so. TESTS='-k tutorial' selects some.
+test-windows: $(STAMP)
+	$(BIN)/python -m tests.windows.run $(TESTS)
+
+# The property tests with new random examples; elsewhere they are seeded.
+test-random: $(STAMP)
+	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'not long' -n logical tests/property tests/unit
+
+# The tests of CI on the compiled modules. TESTS='tests/unit tests/property' selects some.
+test-compiled: compiled
+	CHRONIK_COMPILED=1 $(BIN)/python -m pytest -m 'not long' $(TESTS)
+
+# Tests with the oldest and with the newest dependencies that pyproject.toml allows. VERSIONS=oldest selects one.
+test-versions: $(STAMP)
+	$(BIN)/python -m tests.packaging.versions $(or $(VERSIONS),oldest newest)
+
+# Real nodes with what docker-compose.yml and the Helm chart render, the chart against Kubernetes' control plane, and the alerts. Names missing tools.
+containers: $(STAMP)
+	$(BIN)/python -m pytest -m long -rs tests/containers
+	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
 
 SUITES := kafka_python java logins consumer_groups streams_groups queues celery_tests mirror registry admin_api applications sql
 SUITE ?= kafka_python
@@ -141,17 +175,7 @@ conformance: $(STAMP)
 	$(if $(filter-out $(SUITES),$(SUITE)),$(error there is no suite $(filter-out $(SUITES),$(SUITE)); choose from $(SUITES)))
 	for suite in $(SUITE); do $(BIN)/python -m tests.conformance.$$suite $(ONLY) || exit; done
 
-# Write the codec, gRPC's code and the reference pages again.
-generate: $(STAMP)
-	$(BIN)/python -m tools.codec
-	$(BIN)/python -m tools.apis_page
-	$(BIN)/python -m tools.grpc_code
-	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
-
-# Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
-docs: $(STAMP)
-	rm -rf build/site
-	$(BIN)/python -m sphinx --quiet --jobs auto --fail-on-warning --conf-dir docs . build/site
+## Faults on real nodes
 
 # kill -9 and SIGSTOP on real nodes under load; prints anomalies and failover times. CYCLES=100
 chaos: $(STAMP)
@@ -195,6 +219,8 @@ fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz.hostile --requests $(or $(REQUESTS),1000000) --seed $(or $(SEED),1)
 	$(BIN)/python -m tests.fuzz.run --frames $(or $(FRAMES),100000)
 
+## Simulator
+
 # The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=backup selects one of tests/simulation/workloads.py.
 SIM = $(BIN)/python -m tests.simulation.run $(if $(WORKLOAD),--workload $(WORKLOAD))
 
@@ -209,6 +235,8 @@ sim-long: $(STAMP)
 # Break one rule at a time, and check that the simulator notices.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
+
+## Benchmarks
 
 # The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--rows produce' passes options.
 compare: compiled
