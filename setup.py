@@ -204,7 +204,7 @@ def stay_interpreted(reason: str) -> None:
     """Warn that the modules are not compiled, or exit if the user has demanded it."""
     if WANTED == "1":
         sys.exit(f"chronik cannot be compiled: {reason}")
-    print(f"chronik is not compiled and will need about twice the CPU for small requests: {reason}", file=sys.stderr)
+    print(f"chronik is not compiled and will need more CPU time for small requests: {reason}", file=sys.stderr)
 
 
 def missing() -> str:

@@ -96,7 +96,7 @@ def _log_hot_modules(is_server: bool) -> None:
     """Warn a server that is slower than it could be. Nodes of `dev` and of tests need no speed, and a worker's supervisor has warned."""
     log = logs.logger(logs.SERVER)
     if is_server and running() == "interpreted" and not is_interpreted_by_choice():
-        log.warning("Hot modules run interpreted, so small requests need about twice the CPU time. To compile them: %s", how_to_run_compiled())
+        log.warning("Hot modules run interpreted, so small requests need more CPU time. To compile them: %s", how_to_run_compiled())
     else:
         log.info("Hot modules run %s", running())
 

@@ -225,6 +225,6 @@ def _speed(info: Mapping[str, Any]) -> Finding:
     return Finding(
         "program",
         WARNING,
-        f"version {info['version']} is not compiled, and needs about twice the CPU",
+        f"version {info['version']} is not compiled, and needs more CPU time",
         info.get("how_to_run_compiled") or "install it again with a C compiler and CHRONIK_COMPILED=1 (docs/operations/install.md)",
     )
