@@ -238,7 +238,7 @@ mutants: $(STAMP)
 
 ## Benchmarks
 
-# The comparison with a warm Apache Kafka of docs/reference/performance.md (needs a JDK, Maven, Go and kcat). COMPARE='--rows produce' passes options.
+# The comparison with a warm Apache Kafka. It needs a JDK, Maven, Go and kcat (benchmarks/README.md). COMPARE='--rows produce' passes options.
 compare: compiled
 	$(BIN)/python -m benchmarks.comparison $(COMPARE)
 

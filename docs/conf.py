@@ -17,14 +17,14 @@ SECTIONS = {
     "guides": [],
     "operations": [],
     "reference": ["../CHANGELOG", "../SECURITY"],
-    "internals": ["../ARCHITECTURE", "../CONTRIBUTING", "formats/README", "adr/README"],
+    "internals": ["../ARCHITECTURE", "../CONTRIBUTING", "../benchmarks/README", "formats/README", "adr/README"],
 }
 """Each folder, and the pages from elsewhere that its section also lists."""
 
 project = html_title = "Chronik"
 extensions = ["myst_parser"]
 root_doc = "docs/README"
-include_patterns = ["docs/**.md", "README.md", "CHANGELOG.md", "SECURITY.md", "ARCHITECTURE.md", "CONTRIBUTING.md"]
+include_patterns = ["docs/**.md", "README.md", "CHANGELOG.md", "SECURITY.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "benchmarks/README.md"]
 exclude_patterns = [".*", "build", "web"]
 myst_heading_anchors = 4
 smartquotes = False

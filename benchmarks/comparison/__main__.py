@@ -1,4 +1,4 @@
-"""`python -m benchmarks.comparison`: a secured Chronik beside a secured, warm Apache Kafka. docs/reference/performance.md has the method.
+"""`python -m benchmarks.comparison`: a secured Chronik beside a secured, warm Apache Kafka. benchmarks/README.md has the method.
 
 Prints progress to standard error, and Markdown tables to standard output. Needs Linux, a JDK, Maven, Go and kcat.
 """
