@@ -14,8 +14,8 @@ if find_spec("celery") is None:
 from kombu.transport import TRANSPORT_ALIASES
 
 from chronik._celery import worker
-from chronik._celery.settings import SCHEME, TLS_SCHEME
 from chronik._celery.transport import Transport
+from chronik._kafka.client.settings.url import SCHEME, TLS_SCHEME
 
 __all__ = ["Transport"]
 

@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 from types import SimpleNamespace
 
-from broker.security.jaas import PLAIN_MODULE
+from chronik._kafka.security.jaas import PLAIN_MODULE
 from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
 from tests.integration.commands import kraft_ctl

@@ -91,11 +91,11 @@ def add_delayed(bench: Bench, count: int) -> None:
     servers = parse_servers(bench.settings["broker_url"].replace("chronik://", "").replace(";", ","))
     with Client(servers, 60) as client:
         _, task = Reader(client, QUEUE_TOPIC, [0]).last(1)[0]
-        producer = Producer(client, QUEUE_TOPIC)
+        producer = Producer(client)
         tomorrow_s = round(time.time()) + 86_400
         for first in range(0, count, 10_000):
             times = [b"%d" % (tomorrow_s + random.randrange(30 * 86_400)) for _ in range(min(10_000, count - first))]
-            list(producer.write([task._replace(headers=(*task.headers, (DELIVER_AT, due))) for due in times]))
+            producer.write(QUEUE_TOPIC, [task._replace(headers=(*task.headers, (DELIVER_AT, due))) for due in times])
 
 
 def measure_delayed(bench: Bench, count: int) -> None:

@@ -106,9 +106,11 @@ class BearerVerifier:
 def _read_keys(issuer: Issuer, result: Future[list[SigningKey]]) -> None:
     """The imports take long, too."""
     try:
-        from broker.io.download import download
+        from broker.io.key_stores import trusting
         from broker.security.bearer import parse_keys
+        from chronik._base.download import download
 
-        result.set_result(parse_keys(download(issuer.jwks_url, issuer.ca_file, issuer.ca_password)))
+        needs_own_trust = issuer.ca_file and issuer.jwks_url.lower().startswith("https:")
+        result.set_result(parse_keys(download(issuer.jwks_url, trusting(issuer.ca_file, issuer.ca_password) if needs_own_trust else None)))
     except Exception as error:  # noqa: BLE001 - raised again on the loop
         result.set_exception(error)

@@ -1,29 +1,12 @@
-"""Loads Kafka's key stores and trust stores: PEM (also in settings), JKS and PKCS #12. The content decides the format, not `ssl.keystore.type`."""
+"""Loads the key stores and trust stores that a node's configuration names."""
 
 from __future__ import annotations
 
-import re
-import shlex
 import ssl
-import textwrap
-from contextlib import suppress
-from pathlib import Path
 
 from broker.config import KeyStores, TlsConfig
-from broker.io.jks import MAGIC, jks_as_pem
-from broker.io.pem import read_pem
-from wal import system
-
-_JCEKS = b"\xce\xce\xce\xce"
-_BLOCK = re.compile(r"(-----BEGIN [A-Z0-9 ]+-----)([\w+/=\s]*)(-----END [A-Z0-9 ]+-----)")
-
-
-def check_not_jceks(path: str) -> None:
-    """Raises ValueError with the command that converts the file. One that cannot be read is reported when it is loaded."""
-    with suppress(OSError), open(path, "rb") as file:
-        if file.read(4) == _JCEKS:
-            command = shlex.join(["keytool", "-importkeystore", "-srckeystore", path, "-destkeystore", f"{path}.p12", "-deststoretype", "PKCS12"])
-            raise ValueError(f"{path} is in Java's format JCEKS; convert it, and name the new file: {command}")
+from chronik._base.pem import read_pem
+from chronik._kafka.security.key_stores import certificates_in, read_store, use_key, use_trust, with_lines
 
 
 def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:
@@ -31,21 +14,20 @@ def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> N
     text = stores.key_pem or "\n".join(
         read_store(path, stores.password, trust=False, key_password=stores.key_password) for path in (config.cert_file, config.key_file) if path
     )
-    for kind in ("CERTIFICATE", "PRIVATE KEY"):
-        if f"{kind}-----" not in text:
-            raise ValueError(f"the key store has no {kind.lower()}")
-    with system.secret_file(with_lines(text).encode()) as path:  # OpenSSL reads keys only from files
-        context.load_cert_chain(path, password=lambda: stores.key_password or stores.password)
+    use_key(context, text, stores.key_password or stores.password)
 
 
 def load_trust(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:
     """Ask the other side for a certificate. Raises OSError or ValueError."""
-    text = stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust=True)
-    if "CERTIFICATE-----" not in text:
-        raise ValueError("the trust store has no certificate")
-    context.load_verify_locations(cadata=with_lines(text))
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, a trusted certificate need not be a root
+    use_trust(context, stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust=True))
     context.verify_mode = ssl.CERT_OPTIONAL if stores.certificate_optional else ssl.CERT_REQUIRED
+
+
+def trusting(ca_file: str, password: str) -> ssl.SSLContext:
+    """A client's context that trusts only this store. Raises OSError or ValueError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    use_trust(context, read_store(ca_file, password, trust=True))
+    return context
 
 
 def as_pem(config: TlsConfig) -> tuple[bytes, bytes, bytes]:
@@ -58,46 +40,12 @@ def as_pem(config: TlsConfig) -> tuple[bytes, bytes, bytes]:
     own = with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust=False, key_password=stores.key_password))
     key = load_pem_private_key(own.encode(), (stores.key_password or stores.password).encode() if "ENCRYPTED" in own else None)
     authorities = certificates_of(config, trust=True) if config.checks_clients else b""
-    return authorities, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), _certificates(own)
+    return authorities, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), certificates_in(own)
 
 
 def certificates_of(config: TlsConfig, trust: bool) -> bytes:
     """The authorities, or the own chain, as PEM. Raises OSError or ValueError."""
     stores = config.stores or KeyStores()
     if trust:
-        return _certificates(with_lines(stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust)))
-    return _certificates(with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust, stores.key_password)))
-
-
-def _certificates(text: str) -> bytes:
-    return "".join(f"{block[0]}\n" for block in _BLOCK.finditer(text) if "CERTIFICATE" in block[1]).encode()
-
-
-def with_lines(text: str) -> str:
-    """A properties file joins the lines of a value."""
-    text = text.encode("ascii", "ignore").decode().replace("\\n", "\n")
-    return _BLOCK.sub(lambda block: "\n".join(("", block[1], *textwrap.wrap("".join(block[2].split()), 64), block[3], "")), text)
-
-
-def read_store(path: str, password: str, trust: bool, key_password: str = "") -> str:
-    """The file as PEM."""
-    check_not_jceks(path)
-    data = Path(path).read_bytes()
-    if data.startswith(MAGIC):
-        return jks_as_pem(data, password, key_password, trust)
-    if b"-----BEGIN " in data:
-        return data.decode("latin-1")
-    from cryptography.exceptions import UnsupportedAlgorithm  # slow to import
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, pkcs12
-
-    try:
-        store = pkcs12.load_pkcs12(data, password.encode() or None)
-    except (ValueError, UnsupportedAlgorithm):
-        raise ValueError(f"ssl.{'trust' if trust else 'key'}store.password is wrong, or {path} is neither PEM nor PKCS #12") from None
-    others = store.additional_certs
-    if trust and store.key is not None:  # Java does not trust the chain of a key. Those certificates have no alias, or their subject as one.
-        others = [one for one in others if one.friendly_name and b"=" not in one.friendly_name]
-    blocks = [one.certificate.public_bytes(Encoding.PEM) for one in (store.cert, *others) if one is not None]
-    if store.key is not None and not trust:
-        blocks.append(store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    return b"".join(blocks).decode()
+        return certificates_in(with_lines(stores.trust_pem or read_store(config.ca_file, stores.trust_password, trust)))
+    return certificates_in(with_lines(stores.key_pem or read_store(config.cert_file, stores.password, trust, stores.key_password)))

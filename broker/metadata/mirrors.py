@@ -7,32 +7,15 @@ import re
 import msgspec
 
 from chronik._kafka.security.acls import Acl
+from chronik._kafka.security.client_access import ClientAccess
 
 LOCAL_SETTINGS = frozenset({"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"})
 """Settings of a topic that name brokers. All others follow the source."""
 NOTHING_SELECTED = "the mirror selects no topic of the source; check its pattern, and the rights of its user there"
 
 
-class SourceAccess(msgspec.Struct, frozen=True, omit_defaults=True):
-    """TLS and login for the source. `trust_pem` "": the certificates of the machine. `key_pem`: private key and chain. `mechanism` "": no login.
-
-    With OAUTHBEARER, `user` and `password` are the client's id and secret at `token_url`. `extensions`: for the broker, each as "name=value".
-    """
-
-    tls: bool = False
-    check_host: bool = True
-    trust_pem: str = ""
-    key_pem: str = ""
-    key_password: str = ""
-    mechanism: str = ""
-    user: str = ""
-    password: str = ""
-    token_url: str = ""
-    scope: str = ""
-    extensions: tuple[str, ...] = ()
-
-    def __repr__(self) -> str:
-        return "SourceAccess(hidden)"
+SourceAccess = ClientAccess
+"""TLS and login for the source. Its fields are stored in `__meta`."""
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True):

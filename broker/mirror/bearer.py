@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from base64 import b64encode
-from urllib.parse import urlencode
 
 import msgspec
 
 from broker.metadata.mirrors import SourceAccess
+from chronik._kafka.security.client_access import request_grant
 
 RETRY_S = 5.0
-
-
-class _Grant(msgspec.Struct):
-    access_token: str
-    expires_in: float = 60.0
 
 
 class BearerTokens:
@@ -47,13 +41,3 @@ class BearerTokens:
     def on_refused(self) -> None:
         """The issuer may have revoked the token, or changed its keys."""
         self._until_s = min(self._until_s, asyncio.get_running_loop().time() + RETRY_S)
-
-
-def request_grant(access: SourceAccess) -> _Grant:
-    """Blocks. Raises OSError, ValueError or msgspec.DecodeError."""
-    from broker.io.download import download
-
-    form = {"grant_type": "client_credentials"} | ({"scope": access.scope} if access.scope else {})
-    login = b64encode(f"{access.user}:{access.password}".encode()).decode()
-    body = download(access.token_url, form=urlencode(form).encode(), headers=[("Authorization", f"Basic {login}"), ("Accept", "application/json")])
-    return msgspec.json.decode(body, type=_Grant, strict=False)  # some issuers send expires_in as text

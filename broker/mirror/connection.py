@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 
-from broker.config import KeyStores, TlsConfig
-from broker.io.key_stores import load_key, load_trust
 from broker.metadata.mirrors import SourceAccess
 from broker.mirror.bearer import BearerTokens
 from chronik._base.address import join_address
@@ -18,7 +16,6 @@ from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.message import Message
 from chronik._kafka.security.credentials import OAUTHBEARER
 from chronik._kafka.security.logging_in import Login
-from wal.system import tls_context
 
 CLIENT_ID = "chronik-mirror"
 CONNECT_S, SILENCE_S = 10.0, 30.0
@@ -38,18 +35,6 @@ def check_code(code: int, what: str, message: str | None = None) -> None:
     if code:
         name = next((known.name for known in ErrorCode if known == code), f"error {code}")
         raise SourceError(f"the source answers {name} for {what}" + (f": {message[:300]}" if message else ""))
-
-
-def client_context(access: SourceAccess) -> ssl.SSLContext:
-    """Raises OSError or ValueError."""
-    stores = KeyStores(access.key_pem, access.trust_pem, key_password=access.key_password)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if access.trust_pem else tls_context()
-    if access.trust_pem:
-        load_trust(context, TlsConfig(""), stores)
-    if access.key_pem:
-        load_key(context, TlsConfig(""), stores)
-    context.check_hostname = access.check_host
-    return context
 
 
 class _Receiver(asyncio.BufferedProtocol):

@@ -11,7 +11,7 @@ from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.acls import AT_ONCE_MAX
 from broker.mirror.bearer import BearerTokens
-from broker.mirror.connection import Connection, SourceError, UnsupportedError, check_code, client_context
+from broker.mirror.connection import Connection, SourceError, UnsupportedError, check_code
 from chronik._base.address import split_address
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import describe_acls, describe_configs, describe_log_dirs, fetch, list_groups, list_offsets, offset_fetch
@@ -19,6 +19,7 @@ from chronik._kafka.protocol._generated import describe_share_group_offsets as s
 from chronik._kafka.protocol._generated import offset_for_leader_epoch as epochs
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._kafka.security.client_access import client_context
 
 EARLIEST, LATEST = -2, -1
 NO_TOPIC_ID = bytes(16)

@@ -17,10 +17,10 @@ from typing import Any
 
 from broker.config import TlsConfig
 from broker.io.key_stores import load_key, load_trust
-from broker.io.pem import find_mistake
 from broker.network.alerts import handshake_socket, send_alerts
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
+from chronik._base.pem import find_mistake
 from chronik._kafka.errors import TlsError
 from wal.system import tls_context
 
@@ -56,7 +56,7 @@ def _explain(config: TlsConfig, error: Exception) -> TlsError:
     files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
     if config.stores is not None:
         return TlsError(f"TLS with {files or 'ssl.keystore.key'}: {error}. Check ssl.keystore.*, ssl.key.password and ssl.truststore.*")
-    why = find_mistake(config) or (error.strerror if isinstance(error, OSError) else "") or str(error)
+    why = find_mistake(config.cert_file, config.key_file, config.ca_file) or (error.strerror if isinstance(error, OSError) else "") or str(error)
     return TlsError(f"TLS with {files}: {why}. The files must be readable, in PEM format, and the key without a password")
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from urllib.parse import urlsplit
 
 from broker.config import Issuer
-from broker.security.jaas import read_entry
 from broker.settings.endpoints import items
 from chronik._base.address import is_loopback
+from chronik._kafka.security.jaas import read_entry
 
 JWKS_URL = "sasl.oauthbearer.jwks.endpoint.url"
 ISSUER = "sasl.oauthbearer.expected.issuer"

@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from broker.config import TLS_VERSIONS, KeyStores, ListenerConfig, TlsConfig
-from broker.security.jaas import plain_users
 from broker.security.principals import parse_rules
 from broker.settings.endpoints import controller_names, items, parse_endpoints, protocol_of, settings_of
 from broker.settings.issuers import issuer_of
 from chronik._base.address import is_wildcard
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER, PLAIN
+from chronik._kafka.security.jaas import plain_users
 
 Given = Mapping[str, str]
 Warn = Callable[[str], None]

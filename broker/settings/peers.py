@@ -6,11 +6,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from broker.config import KeyStores, ListenerConfig, Peers, TlsConfig
-from broker.security.jaas import check_no_placeholder, read_entry
 from broker.settings.broker import AUTHORIZER, SUPER_USERS
 from broker.settings.endpoints import controller_names, protocol_of, settings_of
 from broker.settings.listeners import Given, build_listeners, check_built_in, jaas_entry_of, settings_of_mechanism, trusts_the_same, with_tls
 from chronik._kafka.security.credentials import MECHANISMS, PLAIN
+from chronik._kafka.security.jaas import check_no_placeholder, read_entry
 
 HOST_CHECK = "ssl.endpoint.identification.algorithm"
 FileOptions = Callable[[str, str], dict[str, str]]

@@ -9,7 +9,7 @@ from collections import deque
 from chronik._celery import log
 from chronik._celery.envelope import Envelope
 from chronik._celery.publishing import Publisher
-from chronik._kafka.client.errors import RefusedError, UnreachableError, without_flags
+from chronik._kafka.client.errors import ClientError
 
 WAITING_MAX = 10_000
 """Older events are dropped while the cluster cannot be reached."""
@@ -58,9 +58,9 @@ class EventSender:
             try:
                 self._publisher.publish(events)
                 self._is_failing = False
-            except (RefusedError, UnreachableError, OSError, TypeError, ValueError) as error:
+            except (ClientError, OSError, TypeError, ValueError) as error:
                 if not self._is_failing:
-                    log.warning("Events are dropped: %s", without_flags(error))
+                    log.warning("Events are dropped: %s", error)
                 self._is_failing = True
             with self._changed:
                 self._changed.wait_for(lambda: self._is_ending, GATHER_S)
@@ -72,7 +72,7 @@ class EventSender:
             events = list(self._waiting)
             self._waiting.clear()
             if not events:
-                self._publisher.client.close()
+                self._publisher.close()
                 self._thread = None
                 atexit.unregister(self.close)
             return events

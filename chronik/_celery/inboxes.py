@@ -16,9 +16,11 @@ from chronik._celery.routing import DIRECT, Binding, read_address
 from chronik._celery.settings import Names, Settings
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.consuming.reader import Fetcher
-from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.consuming.fetch import FetchOptions
+from chronik._kafka.client.consuming.fetcher import Fetcher
+from chronik._kafka.client.errors import NO_TOPIC, ClientError, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
@@ -33,7 +35,7 @@ UNUSED_S = 3_600.0
 
 
 class Inbox:
-    """`_offsets`: the next in each partition that can have its messages. A thread reads them while there are `_listeners`."""
+    """`_offsets`: the next in each partition that can have its messages, in the topic `_topic_id`. A thread reads while there are `_listeners`."""
 
     def __init__(self, name: str, settings: Settings) -> None:
         self.waiting: deque[Record] = deque()
@@ -42,6 +44,7 @@ class Inbox:
         self._settings = settings
         self._bindings: frozenset[Binding] = frozenset()
         self._offsets: dict[TopicPartition, int] = {}
+        self._topic_id: bytes | None = None
         self._listeners: list[Callable[[], None]] = []
         self._is_reading = False
         self._lock = threading.Lock()
@@ -56,13 +59,23 @@ class Inbox:
         if binding in self._bindings:
             return
         topic = self._settings.names.messages
-        count = len(ensure_topic(client, self._settings.names, topic).partitions)
+        count = self._find_topic(client)
         spots = binding.spots()
-        places = {(topic, number % count) for number in (range(count) if spots is None else spots)}
-        ends = list_offsets(client, dict.fromkeys(places - self._offsets.keys(), LATEST))
+        tps = {(topic, number % count) for number in (range(count) if spots is None else spots)}
+        ends = list_offsets(client, dict.fromkeys(tps - self._offsets.keys(), LATEST))
         with self._lock:
             self._offsets = ends | self._offsets
             self._bindings |= {binding}
+
+    def _find_topic(self, client: Client) -> int:
+        """Create the topic if it is missing, and begin at its start if it was replaced. Returns the number of its partitions."""
+        names = self._settings.names
+        found = ensure_topic(client, names, names.messages)
+        with self._lock:
+            if found.topic_id != self._topic_id:
+                self._topic_id = bytes(found.topic_id)
+                self._offsets = {(name, number % len(found.partitions)): 0 for name, number in self._offsets}
+        return len(found.partitions)
 
     def unbind(self, binding: Binding) -> None:
         self._bindings -= {binding}
@@ -71,10 +84,12 @@ class Inbox:
         """Read what has arrived, unless the thread does that."""
         if self._is_reading or self.waiting:
             return
-        for place, end in list_offsets(client, dict.fromkeys(self._offsets, LATEST)).items():
-            fetcher = Fetcher(client, wait_ms=0)
-            while self._offsets[place] < end and not self.waiting:
-                self._fetch(fetcher, {place: self._offsets[place]})
+        self._find_topic(client)
+        ends = list_offsets(client, dict.fromkeys(self._offsets, LATEST))
+        with self._fetcher(client, wait_ms=0) as fetcher:
+            for tp, end in ends.items():
+                while self._offsets[tp] < end and not self.waiting:
+                    self._fetch(fetcher, {tp: self._offsets[tp]})
 
     def listen(self, on_messages: Callable[[], None]) -> None:
         with self._lock:
@@ -96,45 +111,47 @@ class Inbox:
 
     def _read(self) -> None:
         with self._settings.client(min(self._settings.timeout_s, 3) + WAIT_MS / 1000) as client:
-            fetcher = Fetcher(client, WAIT_MS)
-            places = set(self._offsets)
             is_failing = False
             while self._goes_on():
-                offsets = dict(self._offsets)
-                if places != offsets.keys():
-                    places = set(offsets)
-                    fetcher.reset()
-                error = self._attempt(client, fetcher, offsets)
-                if error is not None and not is_failing and not is_temporary(error):
-                    log.warning("The queue %s gets no messages: %s. Trying again", self._name, error)
-                is_failing = error is not None
+                try:
+                    self._follow(client)
+                    is_failing = False
+                except (ClientError, ValueError) as error:
+                    is_deleted = isinstance(error, RefusedError) and error.code in NO_TOPIC
+                    if not is_failing and not is_retriable(error) and not is_deleted:
+                        log.warning("The queue %s gets no messages: %s. Trying again", self._name, error)
+                    is_failing = True
+                    time.sleep(RETRY_S)
 
-    def _attempt(self, client: Client, fetcher: Fetcher, offsets: dict[TopicPartition, int]) -> Exception | None:
-        if len(self.waiting) >= WAITING_MAX:
-            time.sleep(RETRY_S / 10)
-            return None
-        try:
-            try:
-                self._fetch(fetcher, offsets)
-            except RefusedError as error:
-                if error.code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-                    raise
-                ensure_topic(client, self._settings.names, self._settings.names.messages)
-        except (RefusedError, UnreachableError, OSError, ValueError) as error:
-            time.sleep(RETRY_S)
-            return error
-        return None
+    def _follow(self, client: Client) -> None:
+        """Read until nobody listens, or the topic is replaced."""
+        self._find_topic(client)
+        topic_id = self._topic_id
+        with self._fetcher(client, WAIT_MS) as fetcher:
+            wanted = set(self._offsets)
+            while self._listeners and self._topic_id == topic_id:
+                if wanted != self._offsets.keys():
+                    wanted = set(self._offsets)
+                    fetcher.close()  # a request that waits would delay the messages of a new binding
+                if len(self.waiting) < WAITING_MAX:
+                    self._fetch(fetcher, dict(self._offsets))
+                else:
+                    time.sleep(RETRY_S / 10)
+
+    def _fetcher(self, client: Client, wait_ms: int) -> Fetcher:
+        assert self._topic_id is not None
+        return Fetcher(client, FetchOptions(wait_ms), {self._settings.names.messages: self._topic_id})
 
     def _fetch(self, fetcher: Fetcher, offsets: dict[TopicPartition, int]) -> None:
-        for place, found in fetcher.fetch(offsets):
+        for tp, found in fetcher.fetch(offsets):
             if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-                self._offsets[place] = fetcher.nearest(place, offsets[place])
+                self._offsets[tp] = fetcher.nearest(tp, offsets[tp])
                 return
-            self._collect(place, found)
+            self._collect(tp, found)
 
-    def _collect(self, place: TopicPartition, found: PartitionData) -> None:
+    def _collect(self, tp: TopicPartition, found: PartitionData) -> None:
         with self._lock:
-            self._offsets[place], records = committed_records(found, self._offsets[place])
+            self._offsets[tp], records = committed_records(found, self._offsets[tp])
             self.waiting.extend(record for record in records if self._is_own(record))
             listeners = list(self._listeners) if self.waiting else []
         for on_messages in listeners:

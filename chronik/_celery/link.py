@@ -13,16 +13,17 @@ from amqp.exceptions import ChannelError, RecoverableConnectionError
 from kombu.exceptions import OperationalError
 
 from chronik._celery import log
+from chronik._celery.advice import ADVICE
 from chronik._celery.events import EventSender
 from chronik._celery.inboxes import Inboxes
 from chronik._celery.provisioning import Upkeep
 from chronik._celery.publishing import NoQueueError, Publisher
 from chronik._celery.routing import Declared
 from chronik._celery.settings import Settings
-from chronik._kafka.client.connection.connection import UnsupportedApiError
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.errors import DENIED, RefusedError, UnreachableError, is_temporary, without_flags
+from chronik._kafka.client.errors import ClientError, RefusedError
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.errors import ErrorCode
 
 CONSUMER_TIMEOUT_S = 3.0
@@ -39,14 +40,13 @@ def translated() -> Iterator[None]:
     """Raise kombu's errors. Celery retries a connection error, and then raises `OperationalError`."""
     try:
         yield
-    except RefusedError as error:
-        if is_temporary(error) or error.code in _LOGIN_ERRORS:
-            raise RecoverableConnectionError(str(error)) from error
-        advice = "; see docs/guides/celery.md#rights" if error.code in DENIED else ""
-        raise FinalError(f"{error}{advice}") from error
-    except (UnreachableError, OSError) as error:
-        raise RecoverableConnectionError(without_flags(error)) from error
-    except (NoQueueError, UnsupportedApiError) as error:
+    except ClientError as error:
+        is_login = isinstance(error, RefusedError) and error.code in _LOGIN_ERRORS
+        kind = RecoverableConnectionError if is_retriable(error) or is_login else FinalError
+        raise kind(error.advised(ADVICE)) from error
+    except OSError as error:
+        raise RecoverableConnectionError(str(error)) from error
+    except NoQueueError as error:
         raise FinalError(str(error)) from error
 
 
@@ -80,11 +80,7 @@ class Link:
     def publisher(self) -> Iterator[Publisher]:
         """For one caller at a time. Raises kombu's errors."""
         with self._turn, translated():
-            try:
-                yield self._publisher
-            except BaseException:
-                self._publisher.client.forget()  # a response may still be on its way
-                raise
+            yield self._publisher
 
     def open_consumer(self) -> ShareConsumer:
         names = self.settings.names
@@ -100,7 +96,7 @@ class Link:
 
     def close(self) -> None:
         self.events.close()
-        self._publisher.client.close()
+        self._publisher.close()
         if self._wakeup is not None:
             self._wakeup.close()
 

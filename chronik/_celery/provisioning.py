@@ -8,8 +8,7 @@ from chronik._celery import log
 from chronik._celery.settings import Names
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.errors import DENIED, RefusedError, check
+from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError, check
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 

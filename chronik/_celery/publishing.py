@@ -35,8 +35,13 @@ class Publisher:
         self._writer = Writer(self.client, settings.names)
         self.bindings = Bindings(self.client, settings.names, self._writer)
 
+    def close(self) -> None:
+        """Ends its connections and threads. The next use makes new ones."""
+        self._writer.close()
+        self.client.close()
+
     def publish(self, messages: Sequence[Envelope]) -> None:
-        """Raises NoQueueError, RefusedError and UnreachableError."""
+        """Raises NoQueueError and ClientError."""
         now_ms = round(1000 * time.time())
         private: list[Record] = []
         spots: list[int] = []

@@ -14,16 +14,20 @@ from kombu.utils.url import parse_url
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.connection.metadata import MetadataCache
+from chronik._kafka.client.settings.tls import tls_of_options
+from chronik._kafka.client.settings.url import SCHEME, TLS_SCHEME
 from chronik._kafka.security.credentials import MECHANISMS, SHA_512
 
-SCHEME, TLS_SCHEME = "chronik", "chroniks"
 PORT = 9092
 TIMEOUT_S = 10.0
 NAMESPACE = "celery"
 CLIENT_ID = "celery"
 NAME_CHARACTERS_MAX = 150
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-_TLS_OPTIONS = ("ca_certs", "certfile", "keyfile", "password", "cert_reqs", "check_hostname")
+_TLS_SCHEMES = (TLS_SCHEME, "amqps", "rediss")
+"""With `broker_transport`, the URL may still have the scheme of another broker."""
+_URL_FIELDS = {"port", "userid", "password", "virtual_host", "login_method", "ssl", "connect_timeout", "heartbeat"}
 _RETRY_OPTIONS = ("max_retries", "interval_start", "interval_step", "interval_max", "retry_errors", "connect_retries_timeout", "errback", "callback")
 """Transport options that kombu itself reads or adds."""
 _MET_OPTIONS = ("confirm_publish",)
@@ -35,10 +39,8 @@ class SettingWarning(UserWarning):
 
 
 _warned: set[str] = set()
-_silent: set[tuple[str, int]] = set()
-"""Of the process, because kombu makes a new connection for each retry."""
-_known: dict[tuple[tuple[str, int], ...], tuple[tuple[str, int], ...]] = {}
-"""All brokers, by those that a URL names."""
+_caches: dict[tuple[tuple[tuple[str, int], ...], str | None], MetadataCache] = {}
+"""By the brokers of a URL and its user. They belong to the process, because kombu makes a new connection for each retry."""
 
 
 def warn_once(text: str) -> None:
@@ -86,31 +88,55 @@ class Settings:
     timeout_s: float
 
     def client(self, seconds: float | None = None) -> Client:
-        servers = (*self.servers, *_known.get(self.servers, ()))
-        return Client(servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID, silent=_silent)
+        user = None if self.access.login is None else self.access.login.user
+        cache = _caches.setdefault((self.servers, user), MetadataCache())
+        return Client(self.servers, seconds or self.timeout_s, access=self.access, client_id=CLIENT_ID, cache=cache)
 
     def find_brokers(self) -> None:
         """Later clients of this process then know all brokers, and so work when those of the URL have died. Raises what `Client` raises."""
         with self.client() as client:
             client.metadata([])
-        _known[self.servers] = tuple(client.brokers.values())
+
+
+def adopt_url(connection: Any) -> None:
+    """Give a `kombu.Connection` the fields of its URL, as kombu would. kombu itself drops the scheme when `broker_transport` is set.
+
+    After a failover, the login, TLS and path of the first URL still hold. One URL that asks for TLS does so for all.
+    """
+    urls = [text for text in (connection.hostname, *connection.alt) if text and "://" in text]
+    if connection.hostname in urls:
+        fields = parse_url(connection.hostname)
+        connection.hostname = fields["hostname"]
+        for name in _URL_FIELDS:
+            if fields.get(name) is not None:
+                setattr(connection, name, fields[name])
+    first = parse_url(connection.alt[0]) if connection.alt and "://" in connection.alt[0] else {}
+    for name in first.keys() & {"userid", "password", "login_method", "ssl"}:
+        setattr(connection, name, getattr(connection, name) or first[name])
+    if first.get("virtual_host") and connection.virtual_host in (None, "/"):
+        connection.virtual_host = first["virtual_host"]
+    schemes = {text.partition("://")[0].lower() for text in urls}
+    if connection.transport_cls == TLS_SCHEME or not schemes.isdisjoint(_TLS_SCHEMES):
+        connection.ssl = connection.ssl or True
 
 
 def read_settings(connection: Any) -> Settings:
     """`connection`: a `kombu.Connection`. Raises ValueError."""
+    adopt_url(connection)
     options = connection.transport_options
     for name in options.keys() - {"timeout", *_RETRY_OPTIONS, *_MET_OPTIONS}:
         warn_once(f"the transport option {name!r} has no effect with Chronik; remove it from broker_transport_options")
     timeout_s = options.get("timeout", TIMEOUT_S)
     if not isinstance(timeout_s, int | float) or not 0 < timeout_s < 86_400:
         raise ValueError(f"the transport option 'timeout' is {timeout_s!r}; give a number of seconds above 0")
-    tls = _tls(connection.ssl, connection.transport_cls == TLS_SCHEME)
+    tls = _tls(connection.ssl)
     return Settings(_servers(connection), Access(_login(connection), tls), _names(connection.virtual_host), timeout_s)
 
 
 def _servers(connection: Any) -> tuple[tuple[str, int], ...]:
     """Of all URLs, so that the first that responds is used without a failover by kombu."""
-    found = [(connection.hostname, connection.port)]
+    is_bare_alternate = connection.hostname in connection.alt  # after a failover, kombu leaves its port in the host
+    found = [] if is_bare_alternate else [(connection.hostname, connection.port)]
     for url in connection.alt:
         parts = parse_url(url if "://" in url else f"{SCHEME}://{url}")
         found.append((parts["hostname"], parts["port"]))
@@ -136,24 +162,11 @@ def _login(connection: Any) -> Login | None:
     return Login(connection.userid, password, mechanism)
 
 
-def _tls(given: Mapping[str, Any] | ssl.SSLContext | bool | None, is_demanded: bool) -> ssl.SSLContext | None:
-    """`given`: `broker_use_ssl`, with the keys for RabbitMQ or those for Redis. The broker's certificate is checked unless it says otherwise."""
+def _tls(given: Mapping[str, Any] | ssl.SSLContext | bool | None) -> ssl.SSLContext | None:
+    """`given`: `broker_use_ssl`, with the keys for RabbitMQ or those for Redis."""
     if isinstance(given, ssl.SSLContext):
         return given
-    if not given and not is_demanded:
+    if not given:
         return None
     options = {name.removeprefix("ssl_"): value for name, value in given.items()} if isinstance(given, Mapping) else {}
-    unknown = sorted(options.keys() - set(_TLS_OPTIONS))
-    if unknown:
-        raise ValueError(f"the TLS option {unknown[0]!r} is not supported; use {', '.join(_TLS_OPTIONS)}, or pass an ssl.SSLContext")
-    try:
-        context = ssl.create_default_context(cafile=options.get("ca_certs"))
-        if options.get("certfile"):
-            context.load_cert_chain(options["certfile"], options.get("keyfile"), options.get("password"))
-    except OSError as error:
-        files = ", ".join(str(options[name]) for name in ("ca_certs", "certfile", "keyfile") if options.get(name))
-        raise ValueError(f"the files for TLS cannot be used ({files}): {error}") from error
-    checks_certificate = options.get("cert_reqs", ssl.CERT_REQUIRED) not in (ssl.CERT_NONE, "none", "CERT_NONE")
-    context.check_hostname = checks_certificate and bool(options.get("check_hostname", True))
-    context.verify_mode = ssl.CERT_REQUIRED if checks_certificate else ssl.CERT_NONE
-    return context
+    return tls_of_options(options)

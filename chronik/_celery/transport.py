@@ -9,15 +9,18 @@ import os
 import time
 from itertools import count
 from typing import Any
+from urllib.parse import quote
 
 from amqp.exceptions import ChannelError, RecoverableConnectionError
 from kombu.transport import base
+from kombu.utils.url import as_url
 
 import chronik
 from chronik._celery.channel import Channel
 from chronik._celery.link import Link, translated
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Declared
-from chronik._celery.settings import PORT, SCHEME, read_settings
+from chronik._celery.settings import PORT, adopt_url, read_settings
+from chronik._kafka.client.settings.url import SCHEME
 
 TURN_S = 0.002
 
@@ -28,6 +31,8 @@ class Transport(base.Transport):  # type: ignore[misc]
     driver_type = SCHEME
     driver_name = SCHEME
     default_port = PORT
+    can_parse_url = True
+    """kombu then leaves the URL whole, with its scheme."""
     implements = base.Transport.implements.extend(asynchronous=True, exchange_type=frozenset((DIRECT, TOPIC, FANOUT)), heartbeats=False)
     connection_errors = (RecoverableConnectionError, ConnectionError)
     channel_errors = (ChannelError,)
@@ -36,6 +41,7 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
+        adopt_url(client)
         self.channels: list[Channel] = []
         self.queues: dict[str, Declared] = {}
         self.kinds: dict[str, str] = {}
@@ -46,6 +52,15 @@ class Transport(base.Transport):  # type: ignore[misc]
     @property
     def default_connection_params(self) -> dict[str, Any]:
         return {"hostname": "localhost", "port": PORT}
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        """The URL of the connection's fields, as kombu writes it for other brokers."""
+        fields = self.client.info()
+        password = fields["password"]() if callable(fields["password"]) and include_password else fields["password"]
+        if password and not include_password:
+            password = mask
+        parts = fields["hostname"], fields["port"], fields["userid"], password, quote(fields["virtual_host"])
+        return str(as_url(fields["transport"], *parts, sanitize=not include_password, mask=mask))
 
     def driver_version(self) -> str:
         return chronik.__version__

@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 from celery import signals
 
 from chronik._celery.channel import Message
-from chronik._celery.settings import SCHEME
+from chronik._kafka.client.settings.url import SCHEME
 
 _received: WeakValueDictionary[str, Message] = WeakValueDictionary()
 """Redelivered messages whose tasks will run in this process, by the id of the task."""

@@ -12,11 +12,11 @@ from urllib.parse import quote, urlencode
 
 from chronik._base.tls import tls_context
 from chronik._kafka.client.connection.login import Access
-from chronik._kafka.client.errors import UnknownResultError, UnreachableError
+from chronik._kafka.client.errors import Cause, ClientError, UnknownResultError, UnreachableError
 from chronik._values.address import Address
 
 
-class RegistryRefusedError(Exception):
+class RegistryRefusedError(ClientError):
     """`status` is that of HTTP."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -56,8 +56,7 @@ class RegistryClient:
                     raise UnknownResultError(f"{address} gave no valid response: {error}. The change may have been made") from error
                 reasons.append(f"{address}: {error}")
                 self._addresses.append(self._addresses.pop(0))
-        advice = "name one with --registry; a node needs schema_registry_port"
-        raise UnreachableError(f"no schema registry can be reached ({'; '.join(reasons)}); {advice}")
+        raise UnreachableError(f"no schema registry can be reached ({'; '.join(reasons)})", Cause.NO_REGISTRY)
 
     def _connection(self, address: Address) -> HTTPConnection:
         if address.scheme == "https" or (self._tls and not address.scheme):

@@ -12,21 +12,30 @@ import msgspec
 from chronik._formats.registry import RegistryClient, RegistryRefusedError
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.consuming.reader import READ_COMMITTED
-from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError, check, is_temporary
+from chronik._kafka.client.connection.metadata import TopicMetadata
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED, Fetch, FetchOptions, FetchPosition
+from chronik._kafka.client.errors import (
+    DENIED,
+    NO_ADVICE,
+    NO_TOPIC,
+    NOT_FOUND,
+    Advice,
+    Cause,
+    ClientError,
+    RefusedError,
+    UnreachableError,
+    check_leader,
+)
+from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData
-from chronik._kafka.protocol.errors import ProtocolError
+from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._sql.errors import Kind, SqlError
 from chronik._sql.source import Fetched, Piece, Range, Reference, Schema, Topic
 
 RESPONSE_BYTES_MAX = 4 << 20
 WAIT_MS = 500
-TOPIC_IDS_VERSION = 13
-"""With this version of Fetch, a broker refuses to read a new topic of the same name."""
-NO_REGISTRY = "no schema registry is known; name one with --registry, or in Python with registry="
+NO_REGISTRY = "no schema registry is known"
 
 
 class Registry(Protocol):
@@ -37,7 +46,8 @@ class Registry(Protocol):
 class HttpRegistry:
     """A `Registry`. `is_guessed`: nobody has named it, so there may be none."""
 
-    def __init__(self, client: RegistryClient, is_guessed: bool = False) -> None:
+    def __init__(self, client: RegistryClient, is_guessed: bool = False, advice: Advice = NO_ADVICE) -> None:
+        self._advice = advice
         self._client = client
         self._is_guessed = is_guessed
 
@@ -45,7 +55,7 @@ class HttpRegistry:
         try:
             found = self._client.ask("GET", segments, query)
         except UnreachableError as error:
-            raise SqlError("no_registry" if self._is_guessed else "unreachable", str(error)) from None
+            raise SqlError("no_registry" if self._is_guessed else "unreachable", error.advised(self._advice)) from None
         except RegistryRefusedError as error:
             if error.status == 404:
                 return None
@@ -56,13 +66,12 @@ class HttpRegistry:
 
 
 class KafkaSource:
-    """Owns `client`, and closes it at the latest when it is itself collected."""
+    """Owns `client`, and closes it at the latest when it is itself collected. `advice`: that of the front end."""
 
-    def __init__(self, client: Client, registry: Registry | None = None) -> None:
+    def __init__(self, client: Client, registry: Registry | None = None, advice: Advice = NO_ADVICE) -> None:
+        self._advice = advice
         self._client = client
         self._registry = registry
-        self._leaders: dict[tuple[str, bytes], dict[int, int]] = {}
-        """By name and id of a topic: the leader of each partition that has one."""
         weakref.finalize(self, client.close)
 
     def close(self) -> None:
@@ -89,44 +98,34 @@ class KafkaSource:
 
     def fetch(self, topic: str, topic_id: bytes, offsets: dict[int, int], bytes_max: int) -> Fetched:
         with self._asking():
-            leaders = self._find_leaders(topic, topic_id)
-            first = next(iter(offsets))
-            if first not in leaders:
-                raise RefusedError(f"partition {topic}-{first}", ErrorCode.LEADER_NOT_AVAILABLE)
-            partitions = [
-                FetchPartition(partition=number, fetch_offset=offset, partition_max_bytes=bytes_max)
-                for number, offset in offsets.items()
-                if leaders.get(number) == leaders[first]
-            ]
-            topics = [FetchTopic(topic=topic, topic_id=topic_id, partitions=partitions)]
-            request = FetchRequest(max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=RESPONSE_BYTES_MAX, isolation_level=READ_COMMITTED, topics=topics)
-            answer = self._client.broker(leaders[first]).ask(request, FetchResponse, TOPIC_IDS_VERSION)
-            check(answer.error_code, f"records of {topic}")
-            pieces = [_piece(topic, found, offsets[found.partition_index]) for one in answer.responses for found in one.partitions]
-        return Fetched(tuple(pieces), answer.throttle_time_ms > 0)
+            return self._client.attempt(lambda: self._fetch(topic, topic_id, offsets, bytes_max))
 
-    def _find_leaders(self, topic: str, topic_id: bytes) -> dict[int, int]:
-        if (topic, topic_id) not in self._leaders:
-            found = self._client.metadata([topic]).topics[0]
-            is_replaced = not found.error_code and found.topic_id != topic_id
-            if is_replaced or found.error_code in NOT_FOUND:
-                raise SqlError("failed", f"topic {topic} was deleted after the query began")
-            check(found.error_code, f"topic {topic}")
-            running = self._client.brokers
-            self._leaders[topic, topic_id] = {one.partition_index: one.leader_id for one in found.partitions if one.leader_id in running}
-        return self._leaders[topic, topic_id]
+    def _fetch(self, topic: str, topic_id: bytes, offsets: dict[int, int], bytes_max: int) -> Fetched:
+        first = next(iter(offsets))
+        found = self._find(topic, topic_id, first)
+        node = found.leader(first)
+        positions = {(topic, number): FetchPosition(topic_id, offset) for number, offset in offsets.items() if found.leaders.get(number) == node}
+        result = Fetch(self._client.broker(node), positions, FetchOptions(WAIT_MS, bytes_max, RESPONSE_BYTES_MAX)).finish()
+        return Fetched(tuple(_piece(topic, one, offsets[number]) for (_, number), one in result.partitions), result.throttle_ms > 0)
+
+    def _find(self, topic: str, topic_id: bytes, partition: int) -> TopicMetadata:
+        try:
+            found = self._client.cached_topics([(topic, partition)])[topic]
+        except RefusedError as error:
+            if error.code not in NO_TOPIC:
+                raise
+            found = None
+        if found is None or found.topic_id != topic_id:
+            raise SqlError("failed", f"topic {topic} was deleted after the query began")
+        return found
 
     @contextmanager
     def _asking(self) -> Iterator[None]:
-        """Translates the client's errors. After any failure, also Ctrl-C, a connection may have an unread response."""
+        """Translates the client's errors."""
         try:
             yield
-        except BaseException as error:
-            self._client.forget()
-            self._leaders.clear()
-            if isinstance(error, RefusedError | UnreachableError | OSError | UnsupportedApiError | ProtocolError):
-                raise _translated(error) from None
-            raise
+        except ClientError as error:
+            raise SqlError(_kind(error), error.advised(self._advice)) from None
 
     # -- schemas --------------------------------------------------------------------------------------------------
 
@@ -141,7 +140,7 @@ class KafkaSource:
 
     def _get(self, *segments: object, **query: str) -> Any:
         if self._registry is None:
-            raise SqlError("no_registry", NO_REGISTRY)
+            raise SqlError("no_registry", ClientError(NO_REGISTRY, Cause.NO_REGISTRY).advised(self._advice))
         return self._registry.get(*segments, **query)
 
 
@@ -150,22 +149,19 @@ def _piece(topic: str, found: PartitionData, offset: int) -> Piece:
     if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
         advice = "run it again, and leave out the oldest records with --since if retention is faster than the query"
         raise SqlError("failed", f"the records of {place} at offset {offset} were deleted after the query began; {advice}")
-    if found.error_code in NOT_FOUND:  # a broker that has just started; if the topic is gone, the next attempt finds that out
-        raise UnreachableError(f"the leader of {place} does not know it")
-    check(found.error_code, f"records of {place}")
+    check_leader(found.error_code, f"records of {place}")
     batches = list(committed_batches(found))
     next_offset = max(offset, batches[-1][0]) if batches else offset
     return Piece(found.partition_index, next_offset, b"".join([batch for _, batch in batches if batch is not None]))
 
 
-def _translated(error: Exception) -> SqlError:
-    if is_temporary(error):
-        return SqlError("unreachable", str(error))
-    if isinstance(error, RefusedError) and error.code in DENIED:
-        return SqlError("denied", str(error))
-    if isinstance(error, RefusedError) and error.code in NOT_FOUND:
-        return SqlError("not_found", str(error))
-    return SqlError("failed", str(error))
+def _kind(error: ClientError) -> Kind:
+    code = error.code if isinstance(error, RefusedError) else None
+    if is_retriable(error):
+        return "unreachable"
+    if code in DENIED:
+        return "denied"
+    return "not_found" if code in NOT_FOUND else "failed"
 
 
 class _Answer(msgspec.Struct, rename="camel"):

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from time import monotonic
 from typing import TypeVar
 
+from chronik._kafka.client.retries import retry
 from chronik._sql.errors import SqlError
 from chronik._sql.source import Source
 
-RETRY_S = 0.2
 PATIENCE_S = 30.0
 
 Result = TypeVar("Result")
@@ -36,14 +35,7 @@ class Link:
 
     def patiently(self, method: Callable[..., Result], *arguments: object) -> Result:
         """Like `once`, but repeats the call while the source cannot reach what it needs."""
-        end_s = monotonic() + self.patience_s
-        while True:
-            try:
-                return self.once(method, *arguments)
-            except SqlError as error:
-                if error.kind != "unreachable" or monotonic() > end_s:
-                    raise
-            self.stopped.wait(RETRY_S)
+        return retry(lambda: self.once(method, *arguments), self.patience_s, _is_unreachable, self.stopped.wait)
 
     def check_not_stopped(self) -> None:
         if self.stopped.is_set():
@@ -65,3 +57,8 @@ class Link:
         with self._counting:
             self._done = 0
             self._total = 0
+
+
+def _is_unreachable(error: Exception) -> bool:
+    """A source gives this kind to the errors that the client would retry."""
+    return isinstance(error, SqlError) and error.kind == "unreachable"

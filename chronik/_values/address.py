@@ -39,7 +39,7 @@ class Address(NamedTuple):
     @property
     def tls(self) -> bool:
         """Whether the scheme asks for encryption."""
-        return self.scheme in ("ssl", "sasl_ssl", "tls", "https", "kafka+ssl")
+        return self.scheme in ("ssl", "sasl_ssl", "tls", "https", "kafka+ssl", "chroniks")
 
 
 def read_address(text: str, default_port: int | None = None, default_host: str = "") -> Address:

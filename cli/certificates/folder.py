@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from broker.io.pem import read_pem
 from broker.version import command_name
+from chronik._base.pem import read_pem
 from chronik._values.text import quoted
 from cli.certificates.authority import NAME_BYTES_MAX, Pair, for_client, for_node, new_authority, read_authority
 

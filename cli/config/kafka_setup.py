@@ -12,11 +12,11 @@ from pathlib import Path
 import msgspec
 
 from broker.config import NetworkConfig
-from broker.io.key_stores import check_not_jceks
 from broker.settings.broker import ACL_SETTINGS, AUTHORIZER
 from broker.settings.endpoints import Endpoint, controller_names, items, parse_endpoints, protocol_of
 from broker.settings.peers import HOST_CHECK, protection_between_nodes
 from chronik._base.address import join_address
+from chronik._kafka.security.key_stores import check_not_jceks
 from chronik._values.address import read_address
 from chronik._values.text import quoted
 from cli.config.first_topics import first_topics

@@ -8,10 +8,10 @@ from dataclasses import replace
 import msgspec
 
 from broker.config import ListenerConfig, TlsConfig
-from broker.io.key_stores import check_not_jceks
 from broker.settings.endpoints import parse_endpoints, protocol_of
 from broker.settings.listeners import build_listeners, is_listener_setting
 from chronik._base.address import is_loopback, is_wildcard
+from chronik._kafka.security.key_stores import check_not_jceks
 from cli.config.logins import JaasFile, read_for_issuer, read_issuer, take_short_form
 from cli.config.settings import Settings
 

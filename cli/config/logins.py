@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from broker.security.jaas import login_in_file, users_in_file
 from broker.settings.endpoints import items
 from broker.settings.issuers import AUDIENCE, ISSUER, ISSUER_SETTINGS, JWKS_URL, USER_CLAIM, issuer_of, needed_settings
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER
+from chronik._kafka.security.jaas import login_in_file, users_in_file
 from chronik._values.text import bare, read_text_file
 from cli.config.settings import Settings
 

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from broker.settings.endpoints import items
+from chronik._values.properties import parse_properties
 from chronik._values.text import read_text_file
-from cli.properties import parse_properties
 
 _PLACEHOLDER = re.compile(r"\$\{([\w.-]+):(?:([^}:]*):)?([^}]*)\}")
 _PACKAGES = re.compile(r"\A(org\.apache\.kafka\.common\.config\.provider|io\.strimzi\.kafka)\.")

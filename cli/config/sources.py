@@ -11,11 +11,11 @@ from typing import Any
 
 from broker.config import Key, Kind
 from broker.settings import BROKER_SETTINGS
+from chronik._values.properties import parse_properties
 from chronik._values.text import bare, read_text_file
 from cli.config.kafka_settings import is_kafka_setting
 from cli.config.keys import KEYS, SECTIONS
 from cli.config.settings import ConfigError, Settings, nearest
-from cli.properties import parse_properties
 
 DEFAULT_FILE = Path("/etc/chronik/chronik.toml")
 

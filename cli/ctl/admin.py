@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from admin_api import local_token
 from chronik._base.address import join_address
+from chronik._kafka.client.settings.addresses import http_addresses, path_of
 from chronik._values.secret import read_token
-from cli.ctl.contexts import http_addresses, path_of
-from cli.ctl.exits import CommandError, Exit, reading, usage
+from cli.ctl.exits import CommandError, Exit, explained, reading, usage
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""
@@ -53,17 +53,21 @@ class Admin:
     """
 
     def __init__(self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}) -> None:
-        given = http_addresses(addresses, "admin")
+        with explained():
+            given = http_addresses(addresses, "admin")
+            path = path_of(addresses)
         self._nodes = [(one.host, one.port) for one in given]
-        self._paths = dict.fromkeys(self._nodes, path_of(addresses))
+        self._paths = dict.fromkeys(self._nodes, path)
         self._tls = None
         self._basic = ""
         if any(one.tls for one in given):
-            from cli.ctl.access import SYSTEM, login_of, tls_of
+            from chronik._kafka.client.settings.cluster import ClusterSettings
+            from cli.ctl.access import ask_password
 
-            tls_ca, tls_cert, file = access.get("tls_ca"), access.get("tls_cert"), access.get("client_file")
-            self._tls = (None if tls_ca or tls_cert else tls_of(None, None, file)) or tls_of(tls_ca or SYSTEM, tls_cert, None)
-            login = None if token else login_of(access.get("user"), None, file)
+            settings = ClusterSettings.of({**access, "servers": "chroniks://", "sasl_mechanism": None})  # TLS in any case
+            with explained():
+                self._tls = settings.tls()
+                login = None if token else settings.login(ask_password)
             if login is not None and not login.user:  # a bearer token
                 token = login.password
             elif login is not None and not login.delegated:

@@ -32,13 +32,12 @@ def bench(
     from chronik._kafka.records.reader import Record
 
     times = []
-    with session.kafka() as client:
-        producer = Producer(client, topic)
+    with session.kafka() as client, Producer(client) as producer:
+        client.topic(topic)
         for _ in range(requests):
             batch = [Record(0, time.time_ns() // 1_000_000, b"bench", bytes(size))] * records
             start = time.perf_counter()
-            for _ in producer.write(batch):
-                pass
+            producer.write(topic, batch)
             times.append((time.perf_counter() - start) * 1000)
     seconds = sum(times) / 1000
     latency = {f"p{percent}_ms": round(percentile(times, percent), 2) for percent in (50, 95, 99, 100)}

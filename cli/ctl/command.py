@@ -17,8 +17,7 @@ from chronik._values.address import LOCAL_ADMIN as LOCAL_ADMIN
 from chronik._values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
 from chronik._values.address import LOCAL_REGISTRY
 from chronik._values.text import bare
-from cli.ctl.contexts import addresses_of, with_context
-from cli.ctl.exits import CommandError, Exit, explain, usage
+from cli.ctl.exits import CommandError, Exit, explain, explained, usage, warn
 from cli.ctl.output import FORMATS, Answer, render
 from cli.output import discard_output
 from cli.terminal import escapes_of, shown
@@ -26,6 +25,7 @@ from cli.terminal import escapes_of, shown
 if TYPE_CHECKING:
     from chronik._kafka.client.connection.client import Client
     from chronik._kafka.client.connection.login import Access
+    from chronik._kafka.client.settings.cluster import ClusterSettings
     from cli.ctl.admin import Admin
     from cli.ctl.registry import Registry
 
@@ -58,7 +58,7 @@ ServersFlag = Annotated[
         "--bootstrap-server",
         "-b",
         envvar="CHRONIKCTL_BOOTSTRAP_SERVERS",
-        help="Brokers to contact first, as host:port,host:port.",
+        help="Brokers to contact first, as host:port,host:port, or as a URL: chroniks://user@host:port.",
         show_default="127.0.0.1:9092, then 9102 and 9112",
     ),
 ]
@@ -138,21 +138,22 @@ class Session:
 
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
-        from chronik._kafka.client.connection.client import Client
+        from cli.ctl.access import ask_password
 
-        servers = addresses_of(self._servers, "servers")
-        access = self.access()
-        if any(one.tls for one in servers) and access.tls is None:
-            raise usage("--bootstrap-server asks for TLS; add --tls-ca with a file of trusted certificates, or --tls-ca system")
-        if any(one.scheme.startswith("sasl_") for one in servers) and access.login is None:
-            raise usage("--bootstrap-server asks for a login; add --user")
-        return Client([(one.host, one.port) for one in servers], self.timeout_s, access=access)
+        with explained():
+            return self.cluster().client(self.timeout_s, ask_password)
 
     def access(self) -> Access:
         """Login and TLS for Kafka connections. May ask for a password."""
-        from cli.ctl.access import access_of
+        from cli.ctl.access import ask_password
 
-        return access_of(**self._access)
+        with explained():
+            return self.cluster().access(ask_password)
+
+    def cluster(self) -> ClusterSettings:
+        from chronik._kafka.client.settings.cluster import ClusterSettings
+
+        return ClusterSettings.of(self.settings())
 
     def admin(self, timeout_s: float | None = None) -> Admin:
         """The client of the admin API. With `timeout_s`, another one, which uses this time instead of --timeout."""
@@ -173,7 +174,7 @@ class Session:
         return Registry(LOCAL_REGISTRY if self._registry is None else self._registry, self.timeout_s, self.access())
 
     def settings(self) -> dict[str, str | None]:
-        """The flags for brokers and registry, completed from the context. Without secrets."""
+        """The flags for brokers and registry, completed from the context."""
         return {"servers": self._servers, "registry": self._registry, **self._access}
 
     def confirm(self, question: str, yes: bool) -> None:
@@ -228,11 +229,10 @@ ADMIN_CHANGE = (
 
 def session_of(flags: Mapping[str, Any], formats: Sequence[str] = FORMATS) -> Session:
     """From the common flags of a command; None: not given. Raises CommandError."""
-    if flags.get("client_file") and flags.get("servers", "") is None and not flags.get("context"):
-        from cli.ctl.command_config import CommandConfig
+    from chronik._kafka.client.settings.contexts import with_context
 
-        flags = {**flags, "servers": CommandConfig(flags["client_file"]).servers or None}
-    given = with_context(flags)
+    with explained():
+        given = with_context(flags, warn)
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
     return Session(**given, access=access, formats=formats)
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import os
-
 import typer
 
 from cli.ctl.command import session_of
-from cli.ctl.contexts import with_context
 from cli.ctl.exits import explain
 
 TIMEOUT_S = 2.0
@@ -27,12 +24,8 @@ def _names(context: typer.Context, incomplete: str, kind: str) -> list[str]:
     """Nothing if the cluster does not respond: an error message would end up in the command line."""
     try:
         names = ("context", "servers", "user", "sasl_mechanism", "tls_ca", "tls_cert", "client_file")
-        flags = with_context({name: context.params.get(name) for name in names})
-        from chronik._kafka.client.connection.login_settings import PASSWORD  # slow to import
-
-        if flags.get("user") and PASSWORD not in os.environ:
-            return []
-        with session_of({**flags, "timeout_s": TIMEOUT_S}).kafka() as client:
+        session = session_of({name: context.params.get(name) for name in names} | {"timeout_s": TIMEOUT_S})
+        with session.cluster().client(TIMEOUT_S) as client:  # it asks for no password
             if kind == "topic":
                 from chronik._kafka.client.administration.topics import list_topics
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from chronik._values.path import read_path
 from cli.ctl.command import LOCAL, Answer, Session, command, usage
-from cli.ctl.contexts import FIELDS, Contexts, addresses_of
-from cli.ctl.exits import reading
+from cli.ctl.exits import reading, warn
 from cli.ctl.output import table
+
+if TYPE_CHECKING:
+    from chronik._kafka.client.settings.contexts import Contexts
 
 COLUMNS = {"name": "NAME", "current": "CURRENT", "servers": "BOOTSTRAP SERVERS", "admin": "ADMIN", "user": "USER"}
 
@@ -19,11 +21,17 @@ app = typer.Typer(help="Keep addresses of clusters by name.", rich_markup_mode=N
 Name = Annotated[str, typer.Argument(help="Name of the context.", show_default=False)]
 
 
+def _contexts() -> Contexts:
+    from chronik._kafka.client.settings.contexts import Contexts
+
+    return Contexts(warn)
+
+
 @command(app, "set", LOCAL)
 def set_context(
     session: Session,
     name: Name,
-    servers: Annotated[str | None, typer.Option("--bootstrap-server", "-b", help="Brokers, as host:port,host:port.")] = None,
+    servers: Annotated[str | None, typer.Option("--bootstrap-server", "-b", help="Brokers, as host:port,host:port, or as a URL.")] = None,
     admin: Annotated[str | None, typer.Option("--admin", "-a", help="Admin addresses, as host:port,host:port.")] = None,
     token: Annotated[str | None, typer.Option("--token", help="admin.token of the nodes.")] = None,
     user: Annotated[str | None, typer.Option("--user", help="User to log in as. Passwords are not stored.")] = None,
@@ -37,9 +45,11 @@ def set_context(
 
     An empty value removes what was stored.
     """
+    from chronik._kafka.client.settings.addresses import addresses_of
+    from chronik._kafka.client.settings.contexts import FIELDS
     from chronik._values.secret import read_token
 
-    contexts = Contexts()
+    contexts = _contexts()
     for key, text in (("servers", servers), ("admin", admin), ("registry", registry)):
         if text:
             addresses_of(text, key)
@@ -61,7 +71,7 @@ def set_context(
 @command(app, "use", LOCAL)
 def use(session: Session, name: Annotated[str | None, typer.Argument(help="Name of the context. Default: none.")] = None) -> Answer:
     """Choose the context of further commands."""
-    contexts = Contexts()
+    contexts = _contexts()
     if name is not None:
         contexts.get(name)
     contexts.current = name
@@ -71,19 +81,24 @@ def use(session: Session, name: Annotated[str | None, typer.Argument(help="Name 
 
 @command(app, "list", LOCAL)
 def list_contexts(session: Session) -> Answer:
-    """List the contexts, without their tokens."""
-    contexts = Contexts()
-    rows = [
+    """List the contexts, without their tokens and passwords."""
+    from chronik._kafka.client.settings.contexts import FIELDS
+    from chronik._kafka.client.settings.url import without_secrets
+
+    contexts = _contexts()
+    rows: list[dict[str, Any]] = [
         {"name": name, "current": name == contexts.current, **{key: one.get(key) for key in FIELDS if key != "token"}}
         for name, one in sorted(contexts.named.items())
     ]
+    for row in rows:
+        row["servers"] = row["servers"] and without_secrets(row["servers"])
     return Answer(rows, table(rows, COLUMNS) if rows else ["no contexts"])
 
 
 @command(app, "delete", LOCAL)
 def delete(session: Session, name: Name) -> Answer:
     """Delete a context."""
-    contexts = Contexts()
+    contexts = _contexts()
     contexts.get(name)
     del contexts.named[name]
     if contexts.current == name:

@@ -80,17 +80,22 @@ def produce(
     keep = read_json and partition is None and not by_key
     written: dict[int, dict[str, int]] = {}
     total = 0
-    with session.kafka() as client:
-        producer = Producer(client, topic, partition, CODECS.index(compression))
+    with session.kafka() as client, Producer(client, CODECS.index(compression)) as producer:
+        found = client.cached_topics([(topic, 0)])[topic]
+        found.check_partition(partition or 0)
         try:
             for lines in _lines(files, parser, whole, raw):
                 if not (total or whole or raw or read_json or value_schema) and lines and b"\r" in (lines[0].record.value or b""):
                     warn_once("the first line contains a CR, which is stored; only LF and CRLF end a line")
-                places_kept = [partition_for(line, producer.partitions, warn_once) for line in lines] if keep else ()
-                for one in producer.write([line.record for line in lines], places_kept):
-                    total += one.records
-                    row = written.setdefault(one.partition, {"partition": one.partition, "records": 0, "first_offset": one.first_offset})
-                    row["records"] += one.records
+                numbers = [partition_for(line, len(found.partitions), warn_once) if keep else partition for line in lines]
+                delivery = producer.send(topic, [line.record for line in lines], numbers)
+                try:
+                    delivery.result()
+                finally:
+                    for one in delivery.written:
+                        total += one.records
+                        row = written.setdefault(one.partition, {"partition": one.partition, "records": 0, "first_offset": one.first_offset})
+                        row["records"] += one.records
         except BaseException:
             print(f"{counted(total, 'record')} of {topic} acknowledged before the error", file=sys.stderr)
             raise

@@ -10,13 +10,12 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from chronik._base.address import host_of, is_loopback, is_wildcard, join_address
-from chronik._kafka.client.connection.connection import Connection, UnsupportedApiError
+from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.connection.login import Access
-from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.errors import ClientError, RefusedError
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
-from chronik._kafka.protocol.errors import ProtocolError
 from cli.ctl.exits import CommandError
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 
@@ -135,7 +134,7 @@ def _visit(cluster_id: str | None, access: Access, timeout_s: float, place: Plac
         return Visit(place.finding(PROBLEM, f"but the certificate there is refused: {error.verify_message}", remedy))
     except RefusedError as error:
         return Visit(place.finding(WARNING, f"where it was not checked who answers: {error}", "check --user and its password"))
-    except (OSError, UnicodeError, ProtocolError, UnreachableError, UnsupportedApiError) as error:
+    except (OSError, UnicodeError, ClientError) as error:
         return Visit(place.finding(PROBLEM, f"but no broker answers there: {error}"))
 
 

@@ -46,6 +46,18 @@ def reading(source: str) -> Iterator[None]:
         raise usage(f"{source}: {error}") from None
 
 
+@contextmanager
+def explained() -> Iterator[None]:
+    """For a caller that handles an error of the Kafka client, such as a wrong setting, like any other CommandError."""
+    try:
+        yield
+    except Exception as error:
+        known = explain(error)
+        if known is None or known is error:
+            raise
+        raise known from error
+
+
 def explain(error: Exception) -> CommandError | None:
     """Convert an error of the Kafka client, or of a file, to a CommandError; None for errors of this program."""
     if isinstance(error, CommandError):
@@ -59,16 +71,16 @@ def explain(error: Exception) -> CommandError | None:
             return CommandError(_REGISTRY_EXITS.get(error.status, Exit.FAILED), str(error))
     if "chronik._kafka.client.errors" not in sys.modules:
         return None  # the client was not used, and is slow to import
-    from chronik._kafka.client.connection.connection import UnsupportedApiError
-    from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
-    from chronik._kafka.protocol.errors import ProtocolError
+    from chronik._kafka.client.errors import DENIED, NOT_FOUND, Cause, ClientError, NetworkError, RefusedError, UnreachableError
+    from chronik._kafka.client.settings.errors import SettingError
+    from cli.ctl.advice import ADVICE, FLAGS
 
-    if isinstance(error, UnreachableError):
-        return CommandError(Exit.UNREACHABLE, str(error))
-    if isinstance(error, RefusedError):
-        return CommandError(Exit.DENIED if error.code in DENIED else Exit.NOT_FOUND if error.code in NOT_FOUND else Exit.FAILED, str(error))
-    if isinstance(error, UnsupportedApiError):
-        return CommandError(Exit.FAILED, str(error))
-    if isinstance(error, ProtocolError):
-        return CommandError(Exit.FAILED, f"a broker sent an invalid response: {error}")
-    return None
+    if not isinstance(error, ClientError):
+        return None
+    if isinstance(error, SettingError):
+        exits: dict[Cause | None, Exit] = {Cause.NO_CONTEXT: Exit.NOT_FOUND, Cause.NO_ISSUER: Exit.UNREACHABLE, Cause.DENIED: Exit.DENIED}
+        return CommandError(exits.get(error.cause, Exit.USAGE), error.worded(FLAGS))
+    if isinstance(error, UnreachableError | NetworkError):
+        return CommandError(Exit.UNREACHABLE, error.advised(ADVICE))
+    code = error.code if isinstance(error, RefusedError) else None
+    return CommandError(Exit.DENIED if code in DENIED else Exit.NOT_FOUND if code in NOT_FOUND else Exit.FAILED, error.advised(ADVICE))

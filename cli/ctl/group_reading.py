@@ -8,8 +8,9 @@ from contextlib import closing
 
 from chronik._kafka.client.administration.offsets import EARLIEST
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.group_consumer import GroupConsumer
-from chronik._kafka.client.consuming.reader import READ_COMMITTED, Found
+from chronik._kafka.client.consuming.reader import Found
 from chronik._kafka.client.consuming.settings import ConsumerSettings
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
@@ -27,7 +28,7 @@ def read_in_group(client: Client, group: str, topic: str, ends: Mapping[int, int
     It stops after `count` records, or when the partitions of this member have reached `ends`.
     """
     settings = ConsumerSettings(group, reset=EARLIEST, isolation=READ_COMMITTED, auto_commit_s=COMMIT_S)
-    with closing(GroupConsumer(client.another, settings)) as consumer:
+    with closing(GroupConsumer(client, settings)) as consumer:
         consumer.subscribe([topic])
         progress_s = time.monotonic()
         while count != 0:

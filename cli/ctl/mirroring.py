@@ -13,12 +13,12 @@ import msgspec
 from broker.metadata.mirrors import NOTHING_SELECTED, SourceAccess, selects
 from broker.mirror.topic_patterns import as_meant, notes_on
 from chronik._base.address import join_address
+from chronik._kafka.security.client_properties import read_access
 from chronik._values.address import read_addresses
 from chronik._values.duration import read_duration_ms
 from chronik._values.path import read_path
 from chronik._values.size import read_size, size_text
 from cli.ctl.admin import Admin
-from cli.ctl.client_properties import read_access
 from cli.ctl.command import Answer, CommandError, Exit, Session, usage
 from cli.ctl.exits import reading
 from cli.ctl.output import cell, counted, table

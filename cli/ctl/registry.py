@@ -10,8 +10,9 @@ import msgspec
 from chronik._formats.registry import RegistryClient, RegistryRefusedError
 from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.errors import UnreachableError
-from cli.ctl.contexts import http_addresses, path_of
-from cli.ctl.exits import CommandError, Exit
+from chronik._kafka.client.settings.addresses import http_addresses, path_of
+from cli.ctl.advice import ADVICE
+from cli.ctl.exits import CommandError, Exit, explained
 from gateway.registry.errors import RegistryError
 from gateway.registry.formats.parsing import Parser
 from gateway.registry.schema import LATEST, Schema, without_nulls
@@ -22,7 +23,8 @@ class Registry:
 
     def __init__(self, addresses: str, timeout_s: float, access: Access) -> None:
         self.parser = Parser(lambda subject, version: self._schema("subjects", subject, "versions", version, deleted=True))
-        self.client = RegistryClient(http_addresses(addresses, "registry"), path_of(addresses), timeout_s, access)
+        with explained():
+            self.client = RegistryClient(http_addresses(addresses, "registry"), path_of(addresses), timeout_s, access)
 
     def ask(self, method: str, *segments: object, body: Mapping[str, Any] | None = None, **flags: bool) -> Any:
         """Segments that are None are left out. Raises RegistryError for a refusal, CommandError without an answer."""
@@ -31,7 +33,7 @@ class Registry:
         except RegistryRefusedError as error:
             raise RegistryError(error.status, str(error)) from None
         except UnreachableError as error:
-            raise CommandError(Exit.UNREACHABLE, str(error)) from error
+            raise CommandError(Exit.UNREACHABLE, error.advised(ADVICE)) from error
 
     def by_id(self, schema_id: int) -> Schema:
         return msgspec.structs.replace(self._schema("schemas", "ids", schema_id), id=schema_id)

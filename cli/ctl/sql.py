@@ -46,15 +46,15 @@ def sql(
     from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
     from chronik._sql.engine import Engine
     from chronik._sql.kafka_source import KafkaSource
+    from cli.ctl.advice import ADVICE
     from cli.ctl.sql_prompt import prompt
     from cli.ctl.sql_running import run_statements
 
     window = _window(since, last, sample)
     settings = session.settings()
     with session.kafka() as client:
-        with reading("--registry"):
-            registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s)
-        engine = Engine(KafkaSource(client, registry), window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
+        registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s, ADVICE)
+        engine = Engine(KafkaSource(client, registry, ADVICE), window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
         try:
             if query is None and sys.stdin.isatty():
                 prompt(engine, session.output_format, lambda: _window(since, last, sample))
@@ -83,15 +83,22 @@ def _standard_input() -> str:
 
 
 def _settings(session: Session) -> Answer:
-    """For `chronik.sql`: the `Settings` of `chronik._sql.connecting`, with the secrets of --command-config."""
+    """The settings after the context, with the secrets of --command-config. Programs written against 0.4.0 may ask for them."""
     import msgspec
 
-    from cli.ctl.command_config import CommandConfig
+    from chronik._kafka.security.key_stores import with_lines
 
     settings = session.settings()
-    client_file = settings.pop("client_file", None)
-    if not client_file:
+    settings.pop("client_file", None)
+    cluster = session.cluster()
+    file = cluster.file
+    if file is None:
         return Answer(settings, ())
-    file = CommandConfig(client_file)
-    login = None if settings.get("user") else msgspec.to_builtins(file.login())
-    return Answer({**settings, "login": login, "tls": None if settings.get("tls_ca") else file.tls_texts()}, ())
+    login = msgspec.to_builtins(cluster.login()) if file.mechanism and not cluster.user else None
+    tls = {
+        "check_host": file.check_host,
+        "key_password": file.key_password,
+        "trust_pem": with_lines(file.trust_pem),
+        "key_pem": with_lines(file.key_pem),
+    }
+    return Answer({**settings, "login": login, "tls": tls if file.tls and not cluster.tls_ca else None}, ())

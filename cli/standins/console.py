@@ -9,13 +9,13 @@ from argparse import Namespace
 from collections.abc import Iterator, Mapping
 
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
-from chronik._kafka.client.connection.client import TOPIC_NAMES_VERSION, Client
-from chronik._kafka.client.consuming.reader import Fetcher, Found
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetcher import Fetcher
+from chronik._kafka.client.consuming.reader import Found
 from chronik._kafka.client.errors import check
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.records.reader import Record
 from cli.standins.options import Options, connect, pairs
 
@@ -36,10 +36,9 @@ def _is_on(properties: Mapping[str, str], name: str) -> bool:
 
 def _partitions(client: Client, topic: str) -> list[int]:
     """Creates the topic if the cluster does that for clients."""
-    request = MetadataRequest(topics=[MetadataRequestTopic(name=topic)], allow_auto_topic_creation=True)
 
     def attempt() -> list[int]:
-        found = client.any().ask(request, MetadataResponse, TOPIC_NAMES_VERSION).topics[0]
+        found = client.metadata([topic], create=True).topics[0]
         if found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # also the answer while it is being created
             check(ErrorCode.LEADER_NOT_AVAILABLE, f"topic {topic}", "there is no such topic; create it with kafka-topics")
         check(found.error_code, f"topic {topic}")
@@ -56,15 +55,14 @@ def produce(name: str, arguments: list[str]) -> None:
     options.switches("--sync")
     given = options.read(arguments)
     properties = _properties(given, _READER)
-    with connect(given) as client:
+    with connect(given) as client, Producer(client) as producer:
         _partitions(client, given.topic)
-        producer = Producer(client, given.topic)
         for lines in _lines():
             records: list[Record] = []
             try:
                 records.extend(_record(line, properties) for line in lines)
             finally:  # the lines before a bad one are written, as in Kafka
-                list(producer.write(records))
+                producer.write(given.topic, records)
 
 
 def _lines() -> Iterator[list[bytes]]:

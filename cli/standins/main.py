@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from pathlib import PurePath
 
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.client.errors import ClientError
 from cli.output import discard_output
 
 COMMANDS = {
@@ -40,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except BrokenPipeError:  # as after `| grep -q`
         discard_output()
-    except (ValueError, OSError, RefusedError, UnreachableError, UnsupportedApiError) as error:
+    except (ValueError, OSError, ClientError) as error:
         print(f"{name}: error: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NoReturn
 
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.login import Access, Login
-from chronik._kafka.client.errors import UnreachableError
+from chronik._kafka.client.retries import retry
+from chronik._kafka.client.settings.url import is_url
 
 WAIT_S = 60.0
 """Kafka's tools wait as long for a broker, and init lines rely on that."""
@@ -85,23 +85,18 @@ def connect(given: argparse.Namespace, wait_s: float = WAIT_S) -> Client:
     """A client whose cluster has answered."""
     if not given.bootstrap_server.strip():
         raise ValueError("--bootstrap-server is missing; give HOST:PORT of a node")
+    if is_url(given.bootstrap_server):
+        raise ValueError("Kafka's commands take no URL; give HOST:PORT and a properties file, or use kraft-ctl")
     texts = (re.sub(r"\A\w+://", "", text.strip()) for text in given.bootstrap_server.split(","))
     servers = parse_servers(",".join(f"localhost{text}" if text.startswith(":") else text for text in texts))
     client = Client(servers, min(RESPONSE_S, max(wait_s, 1)), access=_access(given.properties) if given.properties else Access())
-    end = time.monotonic() + wait_s
-    while True:
-        try:
-            client.metadata([])
-            return client
-        except UnreachableError:
-            if time.monotonic() > end:
-                raise
-            time.sleep(0.25)
+    retry(lambda: client.metadata([]), wait_s)
+    return client
 
 
 def _access(path: Path) -> Access:
-    from broker.mirror.connection import client_context
-    from cli.ctl.client_properties import read_access
+    from chronik._kafka.security.client_access import client_context
+    from chronik._kafka.security.client_properties import read_access
 
     try:
         access, unused = read_access(path)

@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from chronik._kafka.client import errors
+from chronik._kafka.client import retries
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.errors import RefusedError, UnreachableError, code_name
-from chronik._kafka.errors import ErrorCode
+from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError, code_name
 from cli.testing.clusters import Cluster, ClusterError, Node
 from cli.testing.kafka_client import connect
 
 SECONDS = 10.0
-PAUSE_S = 0.01
-RETRIABLE = errors.RETRIABLE - {ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND} | {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-"""A leader may not know a new topic yet. Records are written without a producer id, so an appended batch is never sent again."""
 
 Result = TypeVar("Result")
 
@@ -39,9 +34,6 @@ class Attempt(Client):
             raise ConnectionError(f"node {node_id}, which is down or paused, is still the leader")
         return node
 
-    def to(self, node: Node) -> Connection:
-        return self._connect(("node", node.node_id))
-
     def _address(self, node_id: int, host: str, port: int) -> tuple[str, int]:
         return "node", node_id
 
@@ -51,23 +43,27 @@ class Attempt(Client):
     def controller(self) -> Connection:
         return self.any()
 
-    def retry(self, attempt: Callable[[], Result], repeatable: bool = True) -> Result:
-        return attempt()
+    def retry(self, work: Callable[[], Result], repeatable: bool = True) -> Result:
+        return work()
 
 
 def retry(cluster: Cluster, what: str, attempt: Callable[[Attempt], Result], first: Node | None = None) -> Result:
-    """Repeat `attempt` after temporary errors and return its result. Raises ClusterError."""
-    end = time.monotonic() + SECONDS
-    while True:
-        try:
-            with Attempt(cluster, first) as client:
-                return attempt(client)
-        except (RefusedError, UnreachableError, OSError) as error:
-            if isinstance(error, RefusedError) and error.code not in RETRIABLE:
-                raise ClusterError(f"{what}: {error.message or code_name(error.code)}") from error
-            if time.monotonic() > end:
-                raise ClusterError(f"{what}: gave up after {SECONDS:.0f} s: {error}") from error
-        time.sleep(PAUSE_S)
+    """Repeat `attempt` after retriable errors, each time with a new client, and return its result. Raises ClusterError."""
+
+    def with_new_client() -> Result:
+        with Attempt(cluster, first) as client:
+            return attempt(client)
+
+    try:
+        return retries.retry(with_new_client, SECONDS)
+    except (ClientError, OSError) as error:
+        raise failure(what, error) from error
+
+
+def failure(what: str, error: Exception) -> ClusterError:
+    if isinstance(error, RefusedError) and not retries.is_retriable(error):
+        return ClusterError(f"{what}: {error.message or code_name(error.code)}")
+    return ClusterError(f"{what}: gave up after {SECONDS:.0f} s: {error}")
 
 
 def wait_for_all_nodes(cluster: Cluster, change: str, has_it: Callable[[Attempt], bool]) -> None:

@@ -6,26 +6,25 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 
 from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.consuming.reader import Reader
-from chronik._kafka.client.errors import RefusedError, UnreachableError, check
-from chronik._kafka.client.producing.producer import murmur2
+from chronik._kafka.client.errors import ClientError, RefusedError, UnknownResultError, UnreachableError, check
+from chronik._kafka.client.producing.partitioner import murmur2
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated import metadata, produce
-from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from cli.testing.attempts import Attempt, retry, wait_for_all_nodes
+from cli.testing.attempts import Attempt, failure, retry, wait_for_all_nodes
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
 
 KEY_HASHES: Mapping[str, Callable[[bytes], int]] = {"murmur2": lambda key: murmur2(key) & 0x7FFFFFFF, "crc32": zlib.crc32}
 """By partitioner: that of Kafka's Java client, and librdkafka's default."""
 
 
-def _describe(client: Attempt, name: str, create: bool = False) -> metadata.MetadataResponseTopic:
-    request = metadata.MetadataRequest(topics=[metadata.MetadataRequestTopic(name=name)], allow_auto_topic_creation=create)
-    return client.any().send(request, metadata.MetadataResponse, 12).topics[0]
+def _describe(client: Attempt, name: str, create: bool = False) -> TopicMetadata:
+    return client.snapshot([name], create=create).topics[name]
 
 
-def _existing(client: Attempt, name: str, create: bool = False) -> metadata.MetadataResponseTopic:
+def _existing(client: Attempt, name: str, create: bool = False) -> TopicMetadata:
     topic = _describe(client, name, create)
     if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         raise UnknownTopicError(f"there is no topic {name!r}; create it with create_topic({name!r})")
@@ -33,19 +32,11 @@ def _existing(client: Attempt, name: str, create: bool = False) -> metadata.Meta
     return topic
 
 
-def _leaders(client: Attempt, name: str, create: bool = False) -> dict[int, int]:
-    """The leader of each partition."""
-    partitions = _existing(client, name, create).partitions
-    for partition in partitions:
-        check(partition.error_code, f"topic {name!r}")
-    return {partition.partition_index: partition.leader_id for partition in partitions}
-
-
-def _leader(client: Attempt, name: str, partition: int, create: bool = False) -> Node:
-    leaders = _leaders(client, name, create)
-    if partition not in leaders:
-        raise ClusterError(f"topic {name!r} has no partition {partition}")
-    return client.node(leaders[partition])
+def _with_partition(client: Attempt, name: str, partition: int | None, create: bool = False) -> TopicMetadata:
+    topic = _existing(client, name, create)
+    if partition is not None and not 0 <= partition < len(topic.partitions):
+        raise ClusterError(f"topic {name!r} has no partition {partition}; it has {len(topic.partitions)}")
+    return topic
 
 
 class Topics:
@@ -92,10 +83,10 @@ class Topics:
         """The node that leads a partition. All running nodes must name it, because one that was just resumed may still name itself."""
 
         def attempt(client: Attempt) -> Node:
-            leader = _leader(client, name, partition)
+            leader = client.node(_with_partition(client, name, partition).leader(partition))
             for node in self._cluster.running():
                 with Attempt(self._cluster, node) as other:
-                    if _leaders(other, name).get(partition) != leader.node_id:
+                    if _existing(other, name).leaders.get(partition) != leader.node_id:
                         raise UnreachableError(f"node {node.node_id} names another leader")
             return leader
 
@@ -105,10 +96,8 @@ class Topics:
         """Committed records as (partition, record), by partition and offset, without records of open and aborted transactions."""
 
         def attempt(client: Attempt) -> list[tuple[int, Record]]:
-            found = _leaders(client, name)
-            if partition is not None and partition not in found:
-                raise ClusterError(f"topic {name!r} has no partition {partition}; it has {len(found)}")
-            reader = Reader(client, name, list(found) if partition is None else [partition])
+            count = len(_with_partition(client, name, partition).partitions)
+            reader = Reader(client, name, list(range(count)) if partition is None else [partition])
             return sorted((one for some in reader.read(reader.first, follow=False) for one in some), key=lambda one: one[0])
 
         return retry(self._cluster, f"records of {name!r}", attempt)
@@ -123,31 +112,23 @@ class Topics:
     def produce(self, name: str, partition: int, records: Sequence[Record]) -> int:
         """Append `records` and return the offset of the first. Creates a missing topic, as an ordinary producer does.
 
-        Retries only after errors that prove that nothing was written.
+        It needs no producer id, so it also works while the metadata has no quorum.
         """
-        data = produce.PartitionProduceData(index=partition, records=build_batch(records))
-        request = produce.ProduceRequest(
-            acks=-1, timeout_ms=5_000, topic_data=[produce.TopicProduceData(name=name, partition_data=[data])], transactional_id=None
-        )
-
-        def attempt(client: Attempt) -> int:
-            connection = client.to(_leader(client, name, partition, create=True))
-            try:
-                answer = connection.send(request, produce.ProduceResponse, 9).responses[0].partition_responses[0]
-            except OSError as error:
-                raise ClusterError(f"produce to {name}-{partition}: {error}; the records may have been written") from error
-            if answer.error_code == ErrorCode.REQUEST_TIMED_OUT:
-                raise ClusterError(f"produce to {name}-{partition}: not acknowledged in 5 s; the records may have been written")
-            check(answer.error_code, f"produce to {name}-{partition}", answer.error_message)
-            return answer.base_offset
-
-        return retry(self._cluster, f"produce to {name}-{partition}", attempt)
+        what = f"produce to {name}-{partition}"
+        retry(self._cluster, what, lambda client: _with_partition(client, name, partition, create=True))
+        try:
+            with Producer(Attempt(self._cluster), is_idempotent=False) as producer:
+                return producer.write(name, records, [partition] * len(records))[0].first_offset
+        except UnknownResultError as error:
+            raise ClusterError(f"{what}: {error}") from error
+        except ClientError as error:
+            raise failure(what, error) from error
 
     def committed(self, group: str, name: str) -> dict[int, int]:
         """Committed offsets of a consumer group by partition, without partitions that have none."""
 
         def attempt(client: Attempt) -> dict[int, int]:
-            found = groups.committed(client, group, [(name, number) for number in _leaders(client, name)], stable=True)
+            found = groups.committed(client, group, [(name, number) for number in range(len(_existing(client, name).partitions))], stable=True)
             return {number: offset for (_, number), offset in found.items()}
 
         return retry(self._cluster, f"offsets of group {group!r}", attempt)

@@ -11,8 +11,7 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from admin_api.answers import error
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from chronik._kafka.client.errors import DENIED, NOT_FOUND, ClientError, RefusedError
 from chronik._kafka.records.reader import RecordError
 from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, sql, topics
 from gateway.console.sql.running import Queries
@@ -25,7 +24,7 @@ POLICY = (
 )
 _HEADERS = [(b"content-security-policy", POLICY), (b"x-content-type-options", b"nosniff"), (b"cross-origin-resource-policy", b"same-origin")]
 _STATUS = {"unauthorized": 401, "forbidden": 403, "not_found": 404, "invalid_request": 400, "topic_exists": 409, "stale": 409, "not_running": 409}
-_EXPECTED = (Refused, RefusedError, UnreachableError, UnsupportedApiError, RegistryError, RecordError, ValueError, OSError)
+_EXPECTED = (Refused, ClientError, RegistryError, RecordError, ValueError, OSError)
 
 
 def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
@@ -60,7 +59,7 @@ async def _answer_error(_request: Request, problem: Exception) -> Response:
             return error(404 if problem.code in NOT_FOUND else 409, "refused", str(problem), "")
         case RegistryError():
             return error(problem.status, "refused", str(problem), "")
-        case UnreachableError() | UnsupportedApiError() | OSError():
+        case ClientError() | OSError():
             return error(503, "unavailable", str(problem), "the overview shows which nodes are down")
         case RequestValidationError():
             return error(400, "invalid_request", "; ".join(f"{one['loc'][-1]}: {one['msg']}" for one in problem.errors()[:5]), "")

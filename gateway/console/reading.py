@@ -6,7 +6,8 @@ import time
 from collections.abc import Iterator, Mapping
 
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.consuming.reader import Fetcher
+from chronik._kafka.client.consuming.fetch import FetchOptions
+from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import OpenBatch, Record
@@ -26,12 +27,16 @@ BYTES_PER_OFFSET = 512
 
 def read_ranges(client: Client, topic: str, ranges: Ranges, sieve: Sieve | None = None) -> Iterator[tuple[int, Record | Skipped]]:
     """Yields (partition, record). Each partition keeps its order."""
+    partition_bytes = BYTES_PER_OFFSET * max(map(len, ranges.values()), default=0)
+    with Fetcher(client, FetchOptions(WAIT_MS, min(max(partition_bytes, 16 << 10), RESPONSE_BYTES), RESPONSE_BYTES)) as fetcher:
+        yield from _read(fetcher, topic, ranges, sieve, client.seconds)
+
+
+def _read(fetcher: Fetcher, topic: str, ranges: Ranges, sieve: Sieve | None, patience_s: float) -> Iterator[tuple[int, Record | Skipped]]:
     offsets = {(topic, number): span.start for number, span in ranges.items() if span}
     progress_s = time.monotonic()
-    partition_bytes = BYTES_PER_OFFSET * max(map(len, ranges.values()), default=0)
-    fetcher = Fetcher(client, WAIT_MS, min(max(partition_bytes, 16 << 10), RESPONSE_BYTES), RESPONSE_BYTES)
     while offsets:
-        if time.monotonic() > progress_s + client.seconds:
+        if time.monotonic() > progress_s + patience_s:
             raise Refused("unavailable", f"no broker returns the records of {topic}", "a quota may be exceeded; try again")
         for place, found in fetcher.fetch(offsets):
             number, offset = place[1], offsets.pop(place)

@@ -9,7 +9,8 @@ from typing import Any
 from chronik._formats.json_records import to_json
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.consuming.reader import READ_COMMITTED, Fetcher
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED, FetchOptions
+from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_records, size_in_memory
 from chronik._kafka.errors import ErrorCode
@@ -42,12 +43,11 @@ class Subscription:
 class Feed:
     """`position` has the next offset of each partition. Invariant: each message brings the client exactly to the position in it."""
 
-    def __init__(self, client: Client, connect: Callable[[], Client], subscription: Subscription, now_s: Callable[[], float]) -> None:
-        """`connect`: makes a further client, which can ask while the first one waits for records."""
-        self._client, self._connect = client, connect
+    def __init__(self, client: Client, subscription: Subscription, now_s: Callable[[], float]) -> None:
+        self._client = client
         self._subscription = subscription
         self._now_s = now_s
-        self._fetcher = Fetcher(client, WAIT_MS, PARTITION_BYTES, RESPONSE_BYTES)
+        self._fetcher = Fetcher(client, FetchOptions(WAIT_MS, PARTITION_BYTES, RESPONSE_BYTES))
         self._sent_s = self._refreshed_s = self._filled_s = now_s()
         self._allowed = float(subscription.per_second)
         self._skipped = 0
@@ -146,9 +146,7 @@ class Feed:
 
     def _find_partitions(self) -> None:
         """Follow partitions that were added, from their first record."""
-        with self._connect() as client:
-            added = {place for place in self._places(client) if place not in self.position}
-            if added:
-                self.position |= list_offsets(client, dict.fromkeys(added, EARLIEST))
-                self._changed |= added
-                self._fetcher.reset()
+        added = {place for place in self._places(self._client) if place not in self.position}
+        if added:
+            self.position |= list_offsets(self._client, dict.fromkeys(added, EARLIEST))
+            self._changed |= added

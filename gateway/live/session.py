@@ -13,9 +13,7 @@ from typing import Any
 
 from chronik._formats import exact_json
 from chronik._formats.json_records import from_json
-from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.errors import DENIED, NOT_FOUND, RefusedError, UnreachableError
+from chronik._kafka.client.errors import DENIED, NOT_FOUND, ClientError, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import RecordError
@@ -53,8 +51,7 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self._closed = False
         self._follows = False
-        self._writer: Client | None = None
-        self._producer: tuple[str, Producer] | None = None
+        self._producer: Producer | None = None
 
     async def run(self) -> None:
         """Answer requests until the client closes the connection."""
@@ -65,8 +62,7 @@ class Session:
             return
         finally:
             self._closed = True
-            if self._writer is not None:
-                self._writer.close()
+            self._producer = None  # it closes itself, without holding up the loop
 
     async def close(self, reason: str) -> None:
         """End the connection because of the cluster, not of the client."""
@@ -103,7 +99,7 @@ class Session:
             if kind == "produce":
                 return await self._loop.run_in_executor(self._executor, self._produce, request)
             raise RequestError('send a JSON object with "type": "subscribe", "produce" or "login"')
-        except (ValueError, OverflowError, RefusedError, UnreachableError, UnsupportedApiError) as error:
+        except (ValueError, OverflowError, ClientError) as error:
             return error_message(str(error), request, isinstance(error, RefusedError) and error.code in DENIED)
 
     def _log_in(self, request: Mapping[str, Any]) -> Message:
@@ -111,7 +107,7 @@ class Session:
         user, password, mechanism = request.get("user"), request.get("password"), request.get("mechanism")
         if not isinstance(user, str) or not isinstance(password, str) or mechanism not in (None, *MECHANISMS):
             raise RequestError(f'login needs "user" and "password"; "mechanism" may be {", ".join(MECHANISMS)}')
-        if self._follows or self._writer is not None:
+        if self._follows or self._producer is not None:
             raise RequestError("this connection is in use; open another one, and log in first")
         self._brokers.log_in(user, password, mechanism)
         return {"type": "logged_in", "id": request.get("id"), "user": user}
@@ -131,12 +127,12 @@ class Session:
         started = False
         try:
             with self._connect() as client:
-                for message in Feed(client, self._connect, subscription, time.monotonic).messages():
+                for message in Feed(client, subscription, time.monotonic).messages():
                     self._from_thread(self._send(message))
                     started = True
         except ClosedError:
             reason = ""
-        except (RefusedError, UnreachableError, UnsupportedApiError, RecordError, OSError) as error:
+        except (ClientError, RecordError, OSError) as error:
             reason = str(error)
             # A partition or broker that vanishes later may have moved. The next connection finds out.
             if isinstance(error, RefusedError) and (error.code in DENIED or (error.code in NOT_FOUND and not started)):
@@ -162,13 +158,8 @@ class Session:
             records = [from_json(row, time.time_ns() // 1_000_000) for row in rows]
         except ValueError as error:
             raise RequestError(f"a record is not {error}") from None
-        self._writer = self._writer or self._connect()
-        if self._producer is None or self._producer[0] != topic:
-            self._producer = topic, Producer(self._writer, topic)
-        # A producer that fails is not used again: its batch may have been written, and the next one would be taken for a repetition of it.
-        producer, self._producer = self._producer[1], None
-        written = [one._asdict() for one in producer.write(records)]
-        self._producer = topic, producer
+        self._producer = self._producer or Producer(self._connect())
+        written = [one._asdict() for one in self._producer.write(topic, records)]
         return {"type": "produced", "id": request.get("id"), "topic": topic, "written": written}
 
 

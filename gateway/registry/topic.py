@@ -12,26 +12,25 @@ from typing import NamedTuple, TypeVar
 from broker.partition.producers import CONDITIONAL_IDS
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.administration.offsets import EARLIEST, list_offsets
-from chronik._kafka.client.connection.client import TOPIC_NAMES_VERSION, Client
-from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.consuming.reader import READ_COMMITTED
-from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetch import Fetch, FetchOptions, FetchPosition
+from chronik._kafka.client.errors import ClientError, RefusedError, check, check_leader
+from chronik._kafka.client.producing.request import EncodedBatch, produce
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
-from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
-from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
-from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.state import Change
 
 TOPIC = "_schemas"
+PARTITION = TOPIC, 0
 BATCH_BYTES = 8 << 20
+OPTIONS = FetchOptions(wait_ms=0, partition_bytes=BATCH_BYTES, response_bytes=BATCH_BYTES, bytes_min=0)
 SETTINGS = {"cleanup.policy": "compact", "max.message.bytes": str(BATCH_BYTES), "delete.retention.ms": "86400000"}
 _TAKEN = (ErrorCode.DUPLICATE_SEQUENCE_NUMBER, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
-_NOT_YET = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.REQUEST_TIMED_OUT)
 
 Result = TypeVar("Result")
 
@@ -73,14 +72,13 @@ class SchemasTopic:
     def _retry(self, what: str, attempt: Callable[[], Result]) -> Result:
         try:
             return self._client.retry(attempt)
-        except (RefusedError, UnreachableError) as error:
+        except ClientError as error:
             raise RegistryError(Code.STORE, f"The topic {TOPIC} cannot be {what}: {error}") from error
 
     def _describe(self) -> MetadataResponseTopic | None:
         topic = self._client.metadata([TOPIC]).topics[0]
         if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # this node may be the last to hear of it
-            request = MetadataRequest(topics=[MetadataRequestTopic(name=TOPIC)], allow_auto_topic_creation=False)
-            topic = self._client.controller().ask(request, MetadataResponse, TOPIC_NAMES_VERSION).topics[0]
+            topic = self._client.metadata([TOPIC], at_controller=True).topics[0]
             if topic.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 return None
         check(topic.error_code, "metadata")
@@ -88,10 +86,9 @@ class SchemasTopic:
             raise RegistryError(Code.STORE, f"The topic {TOPIC} has {len(topic.partitions)} partitions; create it again with one")
         return topic
 
-    def _leader(self, topic: MetadataResponseTopic) -> Connection:
-        leader = topic.partitions[0].leader_id
-        check(0 if leader in self._client.brokers else ErrorCode.LEADER_NOT_AVAILABLE, f"{TOPIC}-0")
-        return self._client.broker(leader)
+    def _leader(self) -> int:
+        (node,) = self._client.leaders([PARTITION])
+        return node
 
     def _read(self, start: Place) -> Chunk:
         topic = self._describe()
@@ -101,17 +98,14 @@ class SchemasTopic:
         offset = 0 if anew else start.offset
         records: list[Record] = []
         while True:
-            wanted = FetchTopic(topic=TOPIC, partitions=[FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=BATCH_BYTES)])
-            request = FetchRequest(max_wait_ms=0, min_bytes=0, max_bytes=BATCH_BYTES, isolation_level=READ_COMMITTED, topics=[wanted])
-            answer = self._leader(topic).ask(request, FetchResponse, TOPIC_NAMES_VERSION)
-            check(answer.error_code, "fetch")
-            if not answer.responses:  # a quota: the broker delays the next request
+            result = Fetch(self._client.broker(self._leader()), {PARTITION: FetchPosition(topic.topic_id, offset)}, OPTIONS).finish()
+            if not result.partitions:  # a quota: the broker delays the next request
                 continue
-            found = answer.responses[0].partitions[0]
+            ((_, found),) = result.partitions
             if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                 records, offset, anew = [], list_offsets(self._client, {(TOPIC, 0): EARLIEST})[TOPIC, 0], True
                 continue
-            _check_partition(found.error_code)
+            check_leader(found.error_code, f"{TOPIC}-0")
             before = offset
             offset, more = committed_records(found, offset)
             records += more
@@ -136,21 +130,14 @@ class SchemasTopic:
         topic = self._describe()
         if topic is None or topic.topic_id != place.topic_id:
             return
-        self._check_compacted(topic)
-        data = TopicProduceData(name=TOPIC, partition_data=[PartitionProduceData(index=0, records=batch)])
-        request = ProduceRequest(acks=-1, timeout_ms=self._client.timeout_ms, topic_data=[data])
-        result = self._leader(topic).ask(request, ProduceResponse, TOPIC_NAMES_VERSION).responses[0].partition_responses[0]
+        self._check_compacted()
+        result = produce(self._client, self._leader(), {PARTITION: EncodedBatch(topic.topic_id, batch)})[PARTITION]
         if result.error_code not in _TAKEN:
-            _check_partition(result.error_code, result.error_message)
+            check_leader(result.error_code, f"{TOPIC}-0", result.error_message)
 
-    def _check_compacted(self, topic: MetadataResponseTopic) -> None:
+    def _check_compacted(self) -> None:
         wanted = DescribeConfigsResource(resource_type=topics.RESOURCES["topic"], resource_name=TOPIC, configuration_keys=["cleanup.policy"])
-        result = self._leader(topic).ask(DescribeConfigsRequest(resources=[wanted]), DescribeConfigsResponse).results[0]
-        _check_partition(result.error_code, result.error_message)
+        result = self._client.broker(self._leader()).ask(DescribeConfigsRequest(resources=[wanted]), DescribeConfigsResponse).results[0]
+        check_leader(result.error_code, f"{TOPIC}-0", result.error_message)
         if "delete" in (result.configs[0].value or ""):
             raise RegistryError(Code.STORE, f"Retention would delete schemas; set cleanup.policy=compact on the topic {TOPIC}")
-
-
-def _check_partition(code: int, message: str | None = None) -> None:
-    """Reads and conditional writes may always be repeated."""
-    check(ErrorCode.LEADER_NOT_AVAILABLE if code in _NOT_YET else code, f"{TOPIC}-0", message)

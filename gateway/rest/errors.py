@@ -7,7 +7,8 @@ from enum import IntEnum
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 
-from chronik._kafka.client.errors import DENIED, RETRIABLE, ConsumerStateError, RefusedError, UnreachableError
+from chronik._kafka.client.errors import DENIED, NO_TOPIC, ClientError, ConsumerStateError, RefusedError, UnreachableError
+from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import RecordError
 from gateway.node import Refused
@@ -49,23 +50,11 @@ class RestError(Exception):
         self.status = int(str(self.code)[:3])
 
 
-EXPECTED = (
-    RestError,
-    Refused,
-    RefusedError,
-    UnreachableError,
-    RegistryError,
-    DataError,
-    ConsumerStateError,
-    RecordError,
-    OSError,
-    HTTPException,
-    ClientDisconnect,
-)
+EXPECTED = (RestError, Refused, ClientError, RegistryError, DataError, RecordError, OSError, HTTPException, ClientDisconnect)
 _BY_KAFKA_CODE: dict[int, Code] = {
     **dict.fromkeys(DENIED, Code.DENIED),
-    **dict.fromkeys((*RETRIABLE, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.BROKER_ID_NOT_REGISTERED), Code.RETRIABLE),
-    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: Code.NO_TOPIC,
+    **dict.fromkeys(NO_TOPIC, Code.NO_TOPIC),
+    ErrorCode.BROKER_ID_NOT_REGISTERED: Code.RETRIABLE,
     ErrorCode.MESSAGE_TOO_LARGE: Code.TOO_LARGE,
 }
 
@@ -76,9 +65,9 @@ def translate(error: Exception) -> RestError:
             return error
         case Refused():
             return RestError({"unauthorized": Code.UNAUTHORIZED, "forbidden": Code.DENIED}.get(error.code, 503), f"{error}; {error.hint}")
-        case RefusedError():
+        case RefusedError() if not is_retriable(error):
             return RestError(_BY_KAFKA_CODE.get(error.code, Code.KAFKA_REFUSED), str(error))
-        case UnreachableError() | OSError():
+        case RefusedError() | UnreachableError() | OSError():
             return RestError(Code.RETRIABLE, str(error) or "The cluster did not answer in time; try again")
         case RegistryError():
             return RestError({403: Code.DENIED, 500: Code.RETRIABLE}.get(error.status, Code.BAD_SCHEMA), str(error))
@@ -86,7 +75,7 @@ def translate(error: Exception) -> RestError:
             return RestError(Code.CONVERSION, str(error))
         case ConsumerStateError():
             return RestError(Code.ILLEGAL_STATE, str(error))
-        case RecordError():
+        case RecordError() | ClientError():
             return RestError(Code.KAFKA, str(error))
         case HTTPException():
             return RestError(error.status_code, f"HTTP {error.status_code} {error.detail}")

@@ -25,7 +25,6 @@ from gateway.registry.routes.arguments import requested_schema
 from gateway.registry.schema import AVRO, JSON, PROTOBUF, Schema
 from gateway.registry.session import Session
 from gateway.rest.errors import Code, RestError
-from gateway.rest.writing import Writers
 
 SCHEMA_TYPES = {"avro": AVRO, "jsonschema": JSON, "protobuf": PROTOBUF}
 FORMAT_OF_TYPE = {schema_type: name for name, schema_type in SCHEMA_TYPES.items()}
@@ -34,16 +33,15 @@ FORMAT_OF_TYPE = {schema_type: name for name, schema_type in SCHEMA_TYPES.items(
 class Converter:
     """For one request, with the rights of its caller. Raises DataError and RegistryError."""
 
-    def __init__(self, node: Node, caller: Caller, writers: Writers, has_old_forms: bool) -> None:
+    def __init__(self, node: Node, caller: Caller, has_old_forms: bool) -> None:
         self._node = node
         self._caller = caller
-        self._writers = writers
         self.has_old_forms = has_old_forms
 
     @classmethod
     def of(cls, request: Request) -> Converter:
         state = request.app.state
-        return cls(state.node, request.user, state.writers, state.has_old_forms)
+        return cls(state.node, request.user, state.has_old_forms)
 
     @cached_property
     def registry(self) -> Session:
@@ -85,8 +83,8 @@ class Converter:
     def _validated_strategy(self, topic: str, part: str) -> str:
         """A producer needs no right to read the topic's settings."""
         try:
-            with self._writers.borrow(ITSELF) as writer:
-                rules = schema_rules({row["name"]: row["value"] for row in topics.settings(writer.client, "topic", topic)})
+            with self._node.client(ITSELF) as client:
+                rules = schema_rules({row["name"]: row["value"] for row in topics.settings(client, "topic", topic)})
         except RefusedError:
             return BY_TOPIC
         return (rules and rules.strategies[PARTS.index(part)]) or BY_TOPIC

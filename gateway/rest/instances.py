@@ -14,8 +14,8 @@ from msgspec import Meta, Struct, field
 
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.group_consumer import GroupConsumer
-from chronik._kafka.client.consuming.reader import READ_COMMITTED
 from chronik._kafka.client.consuming.settings import ConsumerSettings
 from chronik._kafka.client.errors import RefusedError, UnreachableError
 from chronik._kafka.client.partitions import TopicPartition
@@ -75,7 +75,7 @@ class Instance:
         self.lock = asyncio.Lock()
         self.expiry: asyncio.TimerHandle | None = None
         self.programs = Programs()
-        self.consumer = GroupConsumer(connect, _consumer_settings(group, settings))
+        self.consumer = GroupConsumer(connect(), _consumer_settings(group, settings))
         self.awaits_first_poll = False
         """From a subscription to its first poll, the instance follows its group by itself. So `latest` means the time of the subscription."""
         self._threads = threads

@@ -47,8 +47,8 @@ def _offsets(client: Client, topic: str, partition: int) -> Any:
 
 def _get(path: str, find: Callable[..., Any], methods: tuple[str, ...] = ("GET",)) -> Route:
     def look_up(request: Request) -> Response:
-        with request.app.state.writers.borrow(request.user) as writer:
-            return answer(find(writer.client, **request.path_params))
+        with request.app.state.writers.client(request.user) as client:
+            return answer(find(client, **request.path_params))
 
     async def respond(request: Request) -> Response:
         return await in_thread(request, look_up, request)

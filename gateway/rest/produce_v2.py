@@ -58,8 +58,7 @@ def _produce(request: Request, form: str, data: bytes) -> Response:
     value_id, values = _encode(converter, body, topic, form, "value")
     now_ms = round(1000 * time.time())
     records = [Record(0, now_ms, key, value) for key, value in zip(keys, values, strict=True)]
-    with request.app.state.writers.borrow(request.user) as writer:
-        outcomes = writer.write(topic, records, _partitions(request, body))
+    outcomes = request.app.state.writers.write(request.user, topic, records, _partitions(request, body))
     denied = any(isinstance(one, RestError) and one.code == Code.DENIED for one in outcomes)
     return answer({"offsets": list(map(_shown, outcomes)), "key_schema_id": key_id, "value_schema_id": value_id}, status=403 if denied else 200)
 

@@ -24,7 +24,7 @@ from gateway.rest.errors import EXPECTED, Code, RestError, translate
 from gateway.rest.formats import FORMAT_OF_TYPE, SCHEMA_TYPES, Converter
 from gateway.rest.threads import in_thread
 from gateway.rest.v3.calls import check_cluster
-from gateway.rest.writing import Outcome
+from gateway.rest.writing import Outcome, Writers
 
 _STRATEGIES = {"TOPIC_NAME": BY_TOPIC, "RECORD_NAME": BY_RECORD, "TOPIC_RECORD_NAME": BY_TOPIC_AND_RECORD}
 _EPOCH, _MS = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
@@ -79,8 +79,8 @@ class _Group:
     def _write(self, entries: list[_Entry]) -> list[Outcome]:
         outcomes: list[Outcome]
         try:
-            with self._request.app.state.writers.borrow(self._request.user) as writer:
-                outcomes = writer.write(self._topic, [one.record for one in entries], [one.partition for one in entries])
+            writers: Writers = self._request.app.state.writers
+            outcomes = writers.write(self._request.user, self._topic, [one.record for one in entries], [one.partition for one in entries])
         except EXPECTED as error:
             outcomes = [translate(error)] * len(entries)
         if len(entries) > 1:  # one bad record gets its whole batch refused, but must not take the others with it

@@ -15,6 +15,7 @@ from chronik._celery import settings as celery_settings
 from chronik._celery.settings import SettingWarning
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.errors import UnreachableError
 from tests.integration.shop.workers import PATIENCE_S, Shop
 
@@ -212,13 +213,13 @@ def test_a_process_goes_on_when_the_only_node_of_its_url_has_died(kafka_cluster)
 
 
 def test_a_server_that_has_timed_out_is_tried_last(shared_kafka):
-    silent = set()
+    cache = MetadataCache()
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         servers = [hanging.getsockname(), *parse_servers(shared_kafka.bootstrap_servers)]
-        with Client(servers[:1], 0.2, silent=silent) as impatient, pytest.raises(UnreachableError):
+        with Client(servers[:1], 0.2, cache=cache) as impatient, pytest.raises(UnreachableError):
             impatient.metadata([])
         hanging.accept()[0].close()
-        with Client(servers, PATIENCE_S, silent=silent) as client:
+        with Client(servers, PATIENCE_S, cache=cache) as client:
             assert client.metadata([]).brokers
         hanging.setblocking(False)
         with pytest.raises(BlockingIOError):

@@ -32,7 +32,7 @@ MARKUP = "<img src=x onerror=alert(1)>/?#%"
 
 def write(client, topic, values, partition=None):
     records = [Record(0, START_MS + 1000 * number, b"user-%d" % number, value, (("source", b"web"),)) for number, value in enumerate(values)]
-    list(Producer(client, topic, partition).write(records))
+    Producer(client).write(topic, records, [partition] * len(records))
 
 
 def create(client, topic, values=(), partitions=1):
@@ -127,7 +127,7 @@ def test_records_stay_exact_in_the_live_tail_and_when_they_are_edited(console, c
     console.sees("No records")
     assert console.page.request.get(f"{console.url}/console/api/record?topic=events&partition=0&offset=0").status == 404
     record = Record(0, START_MS, b"a\r\nb", json.dumps({"id": LARGEST, "note": MARKUP}).encode() + b"\r\n", (("raw", b"\xff"), ("raw", None)))
-    list(Producer(client, "events").write([record]))
+    Producer(client).write("events", [record])
     console.button("2026-01-01 00:00:00.000").click()
     expect(console.page.locator("pre .literal")).to_have_text(str(LARGEST))
     console.sees(MARKUP)
@@ -188,7 +188,7 @@ def test_an_edited_protobuf_record_keeps_its_type_and_the_bytes_of_its_key(conso
     key = register("../a b/%2F", "JSON", '{"type": "object"}') + b'{ "price":1.50 }'
     second_type = register("shop/item.proto", "PROTOBUF", 'syntax = "proto3"; message A {} message B { int64 id = 1; }') + b"\x02\x02"
     create(client, "items")
-    list(Producer(client, "items").write([Record(0, START_MS, key, second_type + b"\x08\x07", ())]))
+    Producer(client).write("items", [Record(0, START_MS, key, second_type + b"\x08\x07", ())])
     console.open("topics/items?open=0-0&filter=$.id=7")
     console.sees('"price": 1.5')
     console.act("Edit and resend", {"Value": json.dumps({"id": LARGEST})})
@@ -393,7 +393,7 @@ def test_celery_tasks_and_their_dead_letters_are_shown_and_filtered_by_name(cons
     create(client, "celery", [b"no task"])
     origin = {"topic": b"celery", "partition": b"0", "offset": b"1", "group": b"celery"}
     marks = [(f"__dlq.errors.{name}", value) for name, value in origin.items()]
-    list(Producer(client, "celery").write([celery_task("shop.mail", 1), celery_task("shop.mail_all", 2), celery_task("a b*", 3, *marks)]))
+    Producer(client).write("celery", [celery_task("shop.mail", 1), celery_task("shop.mail_all", 2), celery_task("a b*", 3, *marks)])
     names = console.page.locator("td.task")
     console.open("topics/celery")
     expect(names).to_have_text(["a b*", "shop.mail_all", "shop.mail", "–"])

@@ -33,7 +33,7 @@ def cluster(tmp_path_factory):
                 users.set_password(client, user, f"secret:{user}")
             for topic in ("orders", "salaries"):
                 topics.create(client, topic, 2, 2, {})
-                list(Producer(client, topic).write([Record(0, 0, None, b"content", ())] * 2, [0, 1]))
+                Producer(client).write(topic, [Record(0, 0, None, b"content", ())] * 2, [0, 1])
             groups.commit(client, "payroll", {("salaries", 0): 0})
         with Client(parse_servers(made.bootstrap), 60, access=Access(Login("admin", "secret:admin"))) as client:
             topics.change_settings(client, "broker", "all", SECURED)

@@ -43,7 +43,7 @@ JSON = {"type": "object", "properties": {"note": {"type": "string"}}}
 def create(client, topic, values):
     topics.create(client, topic, 2, 1, {"retention.ms": "-1"})
     records = [Record(0, START_MS + 60_000 * number, b"user-%d" % number, value, ()) for number, value in enumerate(values)]
-    list(Producer(client, topic).write(records))
+    Producer(client).write(topic, records)
 
 
 def framed(registry, topic, kind, schema, data):

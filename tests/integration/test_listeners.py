@@ -11,11 +11,11 @@ import kafka
 import pytest
 from confluent_kafka import Consumer, KafkaError
 
-from broker.security.jaas import PLAIN_MODULE
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
+from chronik._kafka.security.jaas import PLAIN_MODULE
 from cli.config.sources import own_variable
 from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
 from tests.integration.commands import kraft_ctl

@@ -83,7 +83,7 @@ class Operator:
     def append(self, cluster, topic):
         values = [next(self.values) for _ in range(self.random.randint(2, 5))]
         with client(cluster) as connected:
-            list(producer.Producer(connected, topic.name).write([Record(0, 1 << 40, None, value, [("a", None)]) for value in values]))
+            producer.Producer(connected).write(topic.name, [Record(0, 1 << 40, None, value, [("a", None)]) for value in values])
         return values
 
     def write(self, topic):

@@ -1,6 +1,7 @@
 """The REST proxy under random steps of a user, faults and quotas."""
 
 import random
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -11,7 +12,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import ProduceResponse
 from chronik._kafka.records.reader import Record
 from gateway.node import ITSELF
-from gateway.rest.writing import Writer
+from gateway.rest.writing import Writers
 from tests.integration.commands import transcript
 from tests.integration.rest import produce, typed
 
@@ -95,8 +96,8 @@ def test_a_finalized_cluster_accepts_implied_imports(http):
     assert produce(http, "t", "protobuf", {}, value_schema=schema)["value_schema_id"] == 1
 
 
-@pytest.mark.parametrize(("timeouts", "outcome"), [(1, (1, 0)), (2, 50003)])
-def test_a_refusal_is_not_reported_for_a_partition_that_timed_out(kafka, monkeypatch, timeouts, outcome):
+@pytest.mark.parametrize("timeouts", [1, 3])
+def test_a_refusal_is_not_reported_for_a_partition_that_timed_out(kafka, monkeypatch, timeouts):
     kafka.create_topic("t", 2, config={"max.message.bytes": 1000})
     ask, errors = Connection.ask, [ErrorCode.REQUEST_TIMED_OUT] * timeouts
 
@@ -108,6 +109,8 @@ def test_a_refusal_is_not_reported_for_a_partition_that_timed_out(kafka, monkeyp
 
     monkeypatch.setattr(Connection, "ask", timing_out)
     with Client(parse_servers(kafka.bootstrap_servers), 60) as client:
-        found = Writer(client, ITSELF).write("t", [Record(0, 0, None, value, ()) for value in (bytes(2000), b"small")], [0, 1])
-    assert [getattr(one, "code", one) for one in found] == [413, outcome] and not errors
+        found = Writers(SimpleNamespace(client=lambda *_: client)).write(
+            ITSELF, "t", [Record(0, 0, None, value, ()) for value in (bytes(2000), b"small")], [0, 1]
+        )
+    assert [getattr(one, "code", one) for one in found] == [413, (1, 0)] and not errors
     assert [one.value for one in kafka.records("t")] == [b"small"]

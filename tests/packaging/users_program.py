@@ -14,7 +14,7 @@ from chronik._kafka.records.reader import Record
 servers, *values = sys.argv[1:]
 with Client(parse_servers(servers), 60) as kafka:
     topics.create(kafka, "library", 1, -1, {})
-    list(Producer(kafka, "library", codec=Codec.ZSTD).write([Record(0, 1, None, value.encode()) for value in values]))
+    Producer(kafka, codec=Codec.ZSTD).write("library", [Record(0, 1, None, value.encode()) for value in values])
     read = [record.value.decode() for found in Reader(kafka, "library", [0]).read({0: 0}, follow=False) for _, record in found]
 
 report = {

@@ -90,7 +90,7 @@ def _on_thread(check: Callable[[], str]) -> Future[str]:
 
 
 def _ask(url: str, timeout_ms: int) -> str:
-    from broker.io.download import download  # slow to import
+    from chronik._base.download import download  # slow to import
 
     download(url, timeout_s=timeout_ms / 1000 + 1)
     return ""

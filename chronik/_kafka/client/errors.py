@@ -1,45 +1,71 @@
-"""Errors of the Kafka client of the command line. Their texts say what happened and why."""
+"""Errors of the client. All derive from `ClientError`.
+
+Their texts state facts, and name no flag, argument or command. Each front end adds its own advice, by the `Cause` of an error.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from enum import Enum, auto
+
 from chronik._kafka.errors import ErrorCode
 
-_OTHERS = {
-    113: "STALE_MEMBER_EPOCH",
-}
-"""Codes of other brokers that Chronik never returns."""
-_NO_QUORUM = "a majority of its replicas must be running: see `kraft-ctl partitions --problems`"
+
+class Cause(Enum):
+    """A problem whose remedy depends on the program that uses the client."""
+
+    NO_BROKER = auto()
+    NO_REGISTRY = auto()
+    NO_ISSUER = auto()
+    NO_CONTEXT = auto()
+    CLOSED_BY_BROKER = auto()
+    MECHANISM = auto()
+    DENIED = auto()
+    NO_TOPIC = auto()
+    NO_PARTITION = auto()
+    NO_GROUP = auto()
+    NO_LEADER = auto()
+    TOO_LARGE = auto()
+    TOO_FEW_NODES = auto()
+
+
+Advice = Mapping[Cause, str]
+NO_ADVICE: Advice = {}
+
+DENIED = frozenset(
+    {
+        ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+        ErrorCode.GROUP_AUTHORIZATION_FAILED,
+        ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
+        ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ErrorCode.UNSUPPORTED_SASL_MECHANISM,
+        ErrorCode.SASL_AUTHENTICATION_FAILED,
+        ErrorCode.DELEGATION_TOKEN_OWNER_MISMATCH,
+        ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED,
+        ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
+    }
+)
+NO_TOPIC = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID})
+NOT_FOUND = NO_TOPIC | {ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.BROKER_ID_NOT_REGISTERED}
+TOO_LARGE = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
+
+_NO_QUORUM = "a majority of its replicas must be running"
 _REASONS: dict[int, str] = {
     ErrorCode.INVALID_TOPIC_EXCEPTION: "a topic's name has 1 to 249 ASCII letters, digits, '.', '_' and '-'; some names are reserved",
     ErrorCode.NOT_ENOUGH_REPLICAS: "fewer replicas are in sync than min.insync.replicas; start the missing nodes",
-    ErrorCode.MESSAGE_TOO_LARGE: "a record is larger than max.message.bytes of the topic; raise that, or use --compression",
+    ErrorCode.MESSAGE_TOO_LARGE: "a record is larger than max.message.bytes of the topic",
     ErrorCode.LEADER_NOT_AVAILABLE: f"the partition has no leader; {_NO_QUORUM}",
     ErrorCode.COORDINATOR_NOT_AVAILABLE: f"the partition of __consumer_offsets that holds this group has no leader; {_NO_QUORUM}",
-    ErrorCode.INVALID_REPLICATION_FACTOR: "there are fewer nodes than replicas; start more nodes, or choose fewer --replicas",
+    ErrorCode.INVALID_REPLICATION_FACTOR: "there are fewer nodes than replicas",
 }
-"""What an error means and what to do, if the broker does not say it."""
-DENIED = frozenset({29, 30, 31, 33, 53, 58, 63, 64, 65})
-NOT_FOUND = frozenset(
-    {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.BROKER_ID_NOT_REGISTERED}
-)
-RETRIABLE = frozenset(
-    {
-        ErrorCode.LEADER_NOT_AVAILABLE,
-        ErrorCode.NOT_LEADER_OR_FOLLOWER,
-        ErrorCode.FENCED_LEADER_EPOCH,
-        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-        ErrorCode.COORDINATOR_NOT_AVAILABLE,
-        ErrorCode.NOT_COORDINATOR,
-        ErrorCode.NOT_CONTROLLER,
-        ErrorCode.NOT_ENOUGH_REPLICAS,
-        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
-        ErrorCode.OFFSET_NOT_AVAILABLE,
-        ErrorCode.UNSTABLE_OFFSET_COMMIT,
-        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
-    }
-)
-"""Temporary errors that prove that the request had no effect, or whose repetition is harmless."""
-_PASSING = frozenset({ErrorCode.REQUEST_TIMED_OUT, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.BROKER_ID_NOT_REGISTERED})
+"""The meaning of an error, if the broker does not say it."""
+_CAUSES: dict[int, Cause] = {
+    ErrorCode.MESSAGE_TOO_LARGE: Cause.TOO_LARGE,
+    ErrorCode.LEADER_NOT_AVAILABLE: Cause.NO_LEADER,
+    ErrorCode.COORDINATOR_NOT_AVAILABLE: Cause.NO_LEADER,
+    ErrorCode.INVALID_REPLICATION_FACTOR: Cause.TOO_FEW_NODES,
+}
+"""For the errors that have one of the `_REASONS`. A broker's own text says what to do."""
 
 
 def code_name(code: int) -> str:
@@ -47,48 +73,105 @@ def code_name(code: int) -> str:
     try:
         return ErrorCode(code).name
     except ValueError:
-        return _OTHERS.get(code, f"Kafka error {code}")
+        return f"Kafka error {code}"
 
 
-class RefusedError(Exception):
-    """A broker returned an error. `code` is Kafka's, and `message` is the text that came with it."""
+class ClientError(Exception):
+    """The root of the client's errors."""
 
-    def __init__(self, what: str, code: int, message: str | None = None) -> None:
-        self.code, self.message = code, message
-        name, message = code_name(code), message or _REASONS.get(code)
-        super().__init__(f"{what}: {message} ({name})" if message and message != name else f"{what}: {name}")
+    def __init__(self, text: str, cause: Cause | None = None) -> None:
+        super().__init__(text)
+        self.cause = cause
+
+    def advised(self, advice: Advice) -> str:
+        """Its text, with a front end's advice."""
+        return f"{self}{self._remedy(advice)}"
+
+    def _remedy(self, advice: Advice) -> str:
+        return f"; {advice[self.cause]}" if self.cause is not None and self.cause in advice else ""
 
 
-class UnreachableError(Exception):
+class RefusedError(ClientError):
+    """A broker returned an error. `what` was requested, `code` is Kafka's, and `message` is the text that came with it."""
+
+    def __init__(self, what: str, code: int, message: str | None = None, cause: Cause | None = None) -> None:
+        self.what = what
+        self.code = code
+        self.message = message
+        if cause is None and code in DENIED:
+            cause = Cause.DENIED
+        elif cause is None and not message:
+            cause = _CAUSES.get(code)
+        super().__init__(self._text(""), cause)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.what, self.code, self.message, self.cause)
+
+    def advised(self, advice: Advice) -> str:
+        return self._text(self._remedy(advice))
+
+    def _text(self, remedy: str) -> str:
+        name = code_name(self.code)
+        reason = self.message or _REASONS.get(self.code)
+        if not reason or reason == name:
+            return f"{self.what}: {name}{remedy}"
+        return f"{self.what}: {reason}{remedy} ({name})"
+
+
+class LeaderRefusedError(RefusedError):
+    """The error is from a partition's leader, which may not know a new topic yet. Only the metadata says that a topic is missing."""
+
+
+class TopicReplacedError(RefusedError):
+    """A topic was deleted while it was in use, and another one has its name."""
+
+
+class NetworkError(ClientError, ConnectionError):
+    """The connection to one broker has failed."""
+
+
+class UnansweredError(NetworkError):
+    """The connection failed after the request was sent: nobody knows whether it was executed."""
+
+
+class UnreachableError(ClientError):
     """No broker responds, or the leader or coordinator stayed away until the timeout."""
 
 
+class NoBrokerError(UnreachableError):
+    """Every known address has failed."""
+
+
 class UnknownResultError(UnreachableError):
-    """The connection failed after a change was requested. It may or may not have been made."""
+    """A change was requested, and may or may not have been made."""
 
 
-class ConsumerStateError(Exception):
+class UnsupportedApiError(ClientError):
+    """The broker has no version of an API in common with this client."""
+
+
+class InvalidResponseError(ClientError):
+    """A response cannot be decoded."""
+
+
+class ConsumerStateError(ClientError):
     """The subscription, assignment or membership of a consumer does not allow the request."""
 
 
-START_ADVICE = "; start the cluster, or name others with --bootstrap-server"
-
-
-def without_flags(error: Exception) -> str:
-    """Its text for a program that is not `kraft-ctl`."""
-    return str(error).removesuffix(START_ADVICE)
-
-
-def is_temporary(error: Exception) -> bool:
-    """Whether a request that may be repeated can succeed later, without anybody's help."""
-    if isinstance(error, RefusedError):
-        return error.code in RETRIABLE or error.code in _PASSING
-    return isinstance(error, OSError | UnreachableError)
+def refusal(code: int, what: str, message: str | None = None, kind: type[RefusedError] = RefusedError) -> ClientError:
+    """The error for a code. `what` was requested: it may have happened nevertheless if the broker reports a timeout."""
+    if code == ErrorCode.REQUEST_TIMED_OUT:
+        return UnknownResultError(f"{what}: not finished in time. The change may still be made; look before you try again")
+    return kind(what, code, message)
 
 
 def check(code: int, what: str, message: str | None = None) -> None:
-    """Raise an error unless `code` is 0. `what` was requested: it may have happened nevertheless if the broker reports a timeout."""
-    if code == ErrorCode.REQUEST_TIMED_OUT:
-        raise UnknownResultError(f"{what}: not finished in time. The change may still be made; look before you try again")
+    """Raise an error unless `code` is 0."""
     if code:
-        raise RefusedError(what, code, message)
+        raise refusal(code, what, message)
+
+
+def check_leader(code: int, what: str, message: str | None = None) -> None:
+    """`check` for the response of a partition's leader."""
+    if code:
+        raise refusal(code, what, message, LeaderRefusedError)

@@ -83,5 +83,6 @@ def resend(visit: Changing, body: Stored) -> Response:
 
 
 def _write(client: Client, topic: str, partition: int | None, record: Record) -> Response:
-    (written,) = Producer(client, topic, partition).write([record._replace(offset=0, timestamp=round(1000 * time.time()))])
+    with Producer(client) as producer:
+        (written,) = producer.write(topic, [record._replace(offset=0, timestamp=round(1000 * time.time()))], [partition])
     return answer({"topic": topic, "partition": written.partition, "offset": written.first_offset})

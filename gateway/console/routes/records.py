@@ -18,7 +18,7 @@ from chronik._formats import exact_json
 from chronik._formats.json_records import to_json
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.consuming.reader import READ_COMMITTED
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.dead_letters import origin_of, unmarked
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource

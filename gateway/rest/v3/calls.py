@@ -66,8 +66,8 @@ def only(collection: Resource, what: str, **fields: Any) -> Resource:
 
 
 def check_cluster(request: Request) -> None:
-    with request.app.state.writers.borrow(request.user) as writer:
-        Call(request, writer.client)
+    with request.app.state.writers.client(request.user) as client:
+        Call(request, client)
 
 
 def _check_may_change(request: Request) -> None:
@@ -85,8 +85,8 @@ def route(method: str, path: str, work: Callable[..., Resource | Response | None
         try:
             if method != "GET":
                 _check_may_change(request)
-            with request.app.state.writers.borrow(request.user) as writer:
-                result = work(Call(request, writer.client, body), **parameters)
+            with request.app.state.writers.client(request.user) as client:
+                result = work(Call(request, client, body), **parameters)
         except EXPECTED as cause:
             error = translate(cause)
             raise RestError(NO_RESOURCE if error.code == Code.NO_TOPIC else error.code, str(error)) from None

@@ -10,10 +10,10 @@ from broker.metadata.advertised import own_listeners, seen_through
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.network.tls import Certificates
 from broker.node.health.exposure import restricts_clients
-from broker.security.jaas import PLAIN_MODULE
 from broker.settings.endpoints import Endpoint, parse_endpoints, settings_of
 from broker.settings.live import required_mechanisms, static_settings
 from chronik._kafka.errors import TlsError
+from chronik._kafka.security.jaas import PLAIN_MODULE
 from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables

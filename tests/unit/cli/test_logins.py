@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from broker.config import Issuer
-from broker.security.jaas import PLAIN_MODULE, users_in_file
 from broker.settings.issuers import AUDIENCE, ISSUER, JWKS_URL, VALIDATOR
 from broker.settings.live import required_mechanisms, static_settings
+from chronik._kafka.security.jaas import PLAIN_MODULE, users_in_file
 from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables

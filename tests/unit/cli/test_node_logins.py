@@ -3,7 +3,7 @@
 import pytest
 
 from broker.config import Peers
-from broker.security.jaas import PLAIN_MODULE
+from chronik._kafka.security.jaas import PLAIN_MODULE
 from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables

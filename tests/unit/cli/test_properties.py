@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from cli.properties import parse_properties
+from chronik._values.properties import parse_properties
 
 
 def values(text):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from broker.io.pem import read_pem
 from broker.settings import BROKER_SETTINGS
+from chronik._base.pem import read_pem
 from cli import workers
 from cli.config import ConfigError, find_file, load, node_config
 from cli.config.handover import from_variables

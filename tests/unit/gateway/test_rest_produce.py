@@ -29,7 +29,7 @@ VALUES = [
 
 
 def records_of(body):
-    parts = [_encode(Converter(None, None, None, False), body, "t", "json", part)[1] for part in ("key", "value")]
+    parts = [_encode(Converter(None, None, False), body, "t", "json", part)[1] for part in ("key", "value")]
     return parts, [one.partition for one in body.records]
 
 

@@ -26,8 +26,8 @@ from broker.settings import MAX_MESSAGE_BYTES_LIMIT, broker_settings
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from chronik._kafka.security.acls import Acl
+from chronik._kafka.security.client_properties import read_access
 from chronik._kafka.security.logging_in import Login, bearer_message
-from cli.ctl.client_properties import read_access
 from cli.records import _metadata
 from tests.unit.metadata.support import brokers, image_of, topic_id
 

@@ -6,9 +6,9 @@ import socket
 import pytest
 from typer.testing import CliRunner
 
+from chronik._kafka.client.settings.contexts import with_context
 from cli.ctl.app import app
 from cli.ctl.command import session_of
-from cli.ctl.contexts import with_context
 from cli.ctl.exits import CommandError
 from cli.dev import DevOptions, NodePlan, make_plans, with_registry_ports
 
@@ -30,8 +30,8 @@ def test_dev_avoids_its_own_ports(tmp_path, monkeypatch):
 def test_records_and_schemas_belong_to_one_cluster(tmp_path, monkeypatch):
     (tmp_path / "contexts").write_text(json.dumps({"current": "far", "contexts": {"far": {"servers": "far:9092", "user": "ann"}}}))
     monkeypatch.setenv("CHRONIKCTL_CONFIG", str(tmp_path / "contexts"))
-    assert with_context({"context": None, "servers": None, "registry": "far:8081"})["servers"] == "far:9092"
-    assert with_context({"context": None, "user": None, "registry": "other:8081"}) == {"registry": "other:8081"}
+    assert with_context({"context": None, "servers": None, "registry": "far:8081"}, print)["servers"] == "far:9092"
+    assert with_context({"context": None, "user": None, "registry": "other:8081"}, print) == {"registry": "other:8081"}
     with pytest.raises(CommandError, match="--registry"):
         session_of({"context": None, "servers": None, "registry": None}).registry()
 
@@ -39,4 +39,4 @@ def test_records_and_schemas_belong_to_one_cluster(tmp_path, monkeypatch):
 def test_a_context_may_have_only_a_registry(tmp_path, monkeypatch):
     monkeypatch.setenv("CHRONIKCTL_CONFIG", str(tmp_path / "contexts"))
     assert CliRunner().invoke(app, ["context", "set", "far", "--registry", "far:8081"]).exit_code == 0
-    assert with_context({"context": "far", "registry": None}) == {"registry": "far:8081"}
+    assert with_context({"context": "far", "registry": None}, print) == {"registry": "far:8081"}

@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import NameOID
 
-from broker.security.jaas import PLAIN_MODULE, plain_users
 from broker.security.java_patterns import compile_java
 from broker.security.principals import parse_rules, subject_of, user_of
+from chronik._kafka.security.jaas import PLAIN_MODULE, plain_users
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 

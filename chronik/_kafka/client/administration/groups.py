@@ -9,7 +9,7 @@ from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.errors import Cause, ClientError, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import delete_groups, list_groups, offset_commit, offset_fetch
@@ -21,6 +21,7 @@ ONE_GROUP_VERSION = 7
 BY_NAME_VERSION = 9
 """Last version of OffsetCommit with names of topics."""
 OFFSETS_TOPIC = "__consumer_offsets"
+_NO_GROUP = "there is no such group"
 
 
 class Committed(NamedTuple):
@@ -28,7 +29,7 @@ class Committed(NamedTuple):
     metadata: str = ""
 
 
-class NoOffsetError(ValueError):
+class NoOffsetError(ClientError, ValueError):
     """An offset cannot be moved, because the group has none."""
 
 
@@ -58,7 +59,6 @@ def _groups_of(client: Client, node: int) -> list[list_groups.ListedGroup] | Non
     try:
         answer = client.broker(node).ask(list_groups.ListGroupsRequest(), list_groups.ListGroupsResponse)
     except OSError:
-        client.forget()
         return None
     check(answer.error_code, f"groups of broker {node}")
     return answer.groups
@@ -128,18 +128,13 @@ def _listed(client: Client, group: str) -> Row:
     for one in all_groups(client)[0]:
         if one["group"] == group:
             return {"state": one["state"] or "Dead", "type": one["type"], "assignor": None, "members": []}
-    raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "there is no such group; `kraft-ctl group list` shows those that exist")
+    raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, _NO_GROUP, Cause.NO_GROUP)
 
 
 def lags(client: Client, offsets: Mapping[TopicPartition, int], more: Iterable[TopicPartition] = (), isolation: int = 0) -> list[Row]:
     """Committed offset, end and lag of each partition. Those in `more` may have no committed offset. Partitions of deleted topics have no end."""
     tps = sorted({*offsets, *more})
-    existing = {
-        (topic.name or "", partition.partition_index)
-        for topic in (client.metadata({name for name, _ in tps}).topics if tps else ())
-        for partition in topic.partitions
-        if partition.leader_id in client.brokers
-    }
+    existing = client.snapshot({name for name, _ in tps}).leaders if tps else {}
     ends = list_offsets(client, {tp: LATEST for tp in tps if tp in existing}, isolation)
     rows = []
     for tp in tps:
@@ -199,11 +194,10 @@ def delete(client: Client, group: str) -> None:
 
     def attempt() -> None:
         answer = client.coordinator(group).ask(request, delete_groups.DeleteGroupsResponse).results[0]
-        why = {
-            ErrorCode.NON_EMPTY_GROUP: "it has members; stop its consumers first",
-            ErrorCode.GROUP_ID_NOT_FOUND: "there is no such group; `kraft-ctl group list` shows those that exist",
-        }
-        check(answer.error_code, f"delete group {group}", why.get(ErrorCode(answer.error_code)) if answer.error_code in why else None)
+        if answer.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+            raise RefusedError(f"delete group {group}", answer.error_code, _NO_GROUP, Cause.NO_GROUP)
+        why = "it has members; stop its consumers first" if answer.error_code == ErrorCode.NON_EMPTY_GROUP else None
+        check(answer.error_code, f"delete group {group}", why)
 
     client.retry(attempt, repeatable=False)
 

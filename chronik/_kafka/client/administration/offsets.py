@@ -5,32 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.errors import check_leader
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 
 EARLIEST, LATEST = -2, -1
-
-
-def leaders(client: Client, tps: Iterable[TopicPartition]) -> dict[int, list[TopicPartition]]:
-    """Partitions by the node that leads them. Raises RefusedError for a partition that does not exist or has no leader."""
-    wanted = sorted(set(tps))
-    topics = {topic.name: topic for topic in client.metadata({name for name, _ in wanted}).topics} if wanted else {}
-    partitions = {(name, one.partition_index): one for name, topic in topics.items() for one in topic.partitions}
-    found: dict[int, list[TopicPartition]] = {}
-    for name, number in wanted:
-        topic = topics[name]
-        check(topic.error_code, f"topic {name}")
-        partition = partitions.get((name, number))
-        if partition is None:
-            raise RefusedError(
-                f"partition {number} of topic {name}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"the topic has {len(topic.partitions)} partitions"
-            )
-        if partition.leader_id not in client.brokers:
-            raise RefusedError(f"partition {name}-{number}", ErrorCode.LEADER_NOT_AVAILABLE, "it has no leader; see which of its replicas are down")
-        found.setdefault(partition.leader_id, []).append((name, number))
-    return found
 
 
 def list_offsets(client: Client, wanted: Mapping[TopicPartition, int], isolation: int = 0) -> dict[TopicPartition, int]:
@@ -41,7 +20,7 @@ def list_offsets(client: Client, wanted: Mapping[TopicPartition, int], isolation
 
     def attempt() -> dict[TopicPartition, int]:
         found: dict[TopicPartition, int] = {}
-        for node, tps in leaders(client, wanted).items():
+        for node, tps in client.leaders(wanted).items():
             topics: dict[str, ListOffsetsTopic] = {}
             for name, number in tps:
                 asked = ListOffsetsPartition(partition_index=number, timestamp=wanted[name, number])
@@ -51,7 +30,7 @@ def list_offsets(client: Client, wanted: Mapping[TopicPartition, int], isolation
             )
             for topic in answer.topics:
                 for partition in topic.partitions:
-                    check(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")
+                    check_leader(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")
                     found[topic.name, partition.partition_index] = partition.offset
         return found
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import check
+from chronik._kafka.client.errors import check, check_leader
 from chronik._kafka.protocol._generated import alter_partition_reassignments as reassignments
 from chronik._kafka.protocol._generated import delete_records as deletion
 
@@ -13,12 +13,11 @@ def delete_records(client: Client, topic: str, offsets: dict[int, int]) -> None:
     left = dict(offsets)
 
     def attempt() -> None:
-        leaders = {one.partition_index: one.leader_id for one in client.topic(topic).partitions}
-        for leader in sorted({leaders[number] for number in left}):
-            own = [deletion.DeleteRecordsPartition(partition_index=number, offset=left[number]) for number in left if leaders[number] == leader]
+        for leader, tps in client.leaders([(topic, number) for number in left]).items():
+            own = [deletion.DeleteRecordsPartition(partition_index=number, offset=left[number]) for _, number in tps]
             request = deletion.DeleteRecordsRequest(topics=[deletion.DeleteRecordsTopic(name=topic, partitions=own)], timeout_ms=client.timeout_ms)
             for found in client.broker(leader).ask(request, deletion.DeleteRecordsResponse).topics[0].partitions:
-                check(found.error_code, f"delete records of {topic}-{found.partition_index}")
+                check_leader(found.error_code, f"delete records of {topic}-{found.partition_index}")
                 del left[found.partition_index]
 
     client.retry(attempt)

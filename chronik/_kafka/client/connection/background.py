@@ -6,11 +6,12 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from functools import partial
 from typing import Any, TypeVar
 
-from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.errors import RefusedError, is_temporary
+from chronik._kafka.client.retries import BACKOFF_S_MAX, retry
 
 Result = TypeVar("Result")
 
@@ -40,7 +41,7 @@ class BackgroundClient:
 
         def run() -> None:
             try:
-                future.set_result(self._attempt(work))
+                future.set_result(self._client.attempt(partial(work, self._client)))
             except Exception as error:  # noqa: BLE001 - the owner gets it
                 future.set_exception(error)
             self._wake.set()
@@ -56,7 +57,7 @@ class BackgroundClient:
         self._job = None
         error = future.exception()
         if isinstance(error, Exception):
-            self.rest(RETRY_S)
+            self.rest(BACKOFF_S_MAX)
             failed(error)
         else:
             done(future.result())
@@ -68,24 +69,9 @@ class BackgroundClient:
             self.collect()
 
     def run(self, work: Callable[[Client], Result], seconds: float) -> Result:
-        """Do `work` on this thread, after the job. Repeats it after temporary errors for `seconds`."""
-        end_s = time.monotonic() + seconds
+        """Do `work` on this thread, after the job. Repeats it after retriable errors for `seconds`."""
         self.finish()
-        while True:
-            try:
-                return self._attempt(work)
-            except Exception as error:
-                if not is_temporary(error) or time.monotonic() >= end_s:
-                    raise
-            time.sleep(RETRY_S)
-
-    def _attempt(self, work: Callable[[Client], Result]) -> Result:
-        try:
-            return work(self._client)
-        except Exception as error:
-            if not isinstance(error, RefusedError):
-                self._client.forget()  # a response may still be on its way
-            raise
+        return retry(lambda: self._client.attempt(partial(work, self._client)), seconds)
 
     def close(self) -> None:
         """Does not wait for the job."""

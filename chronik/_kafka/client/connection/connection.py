@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import selectors
 import socket
 import ssl
 import time
@@ -9,26 +10,24 @@ from typing import Self
 
 from chronik._base.address import join_address
 from chronik._kafka.client.connection.login import Access, Login
-from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.errors import Cause, InvalidResponseError, RefusedError, UnansweredError, UnsupportedApiError
 from chronik._kafka.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.message import Message
 
 OPEN = Access()
-
-
-class UnansweredError(ConnectionError):
-    """The connection failed after the request was sent: nobody knows whether it was executed."""
-
-
-class UnsupportedApiError(Exception):
-    """The broker has no version of an API in common with this client."""
+TRUSTED_S = 0.2
+"""A connection that was used so recently is taken to be open."""
 
 
 class Connection:
     """A context manager. Raises OSError when the broker cannot be reached, UnansweredError when it does not respond in `seconds`, RefusedError when
-    the login fails. `seconds` also holds while the broker throttles, because that can last an hour."""
+    the login fails. `seconds` also holds while the broker throttles, because that can last an hour.
+
+    A connection closes itself when sending or receiving fails or is interrupted, so a response is never taken for that of a later request.
+    """
 
     def __init__(
         self, host: str, port: int, seconds: float = 10.0, client_id: str = "kraft-ctl", access: Access = OPEN, connected: socket.socket | None = None
@@ -41,6 +40,10 @@ class Connection:
         if connected is None:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.has_timed_out = False
+        self.is_closed = False
+        self.in_flight = 0
+        """The number of requests whose responses are still to come."""
+        self._used_s = time.monotonic()
         self._throttled_s = 0.0  # when the last request was sent
         try:
             if access.tls is not None:
@@ -57,8 +60,8 @@ class Connection:
                 self.send(*exchange)
         except LoginRefusedError as error:
             if error.offered is not None:
-                hint = f"{self.address} accepts {', '.join(error.offered)}; choose with --sasl-mechanism"
-                raise RefusedError(f"login with {login.mechanism}", error.code, hint) from None
+                offer = f"{self.address} accepts {', '.join(error.offered)}"
+                raise RefusedError(f"login with {login.mechanism}", error.code, offer, Cause.MECHANISM) from None
             raise RefusedError(f"login of user {login.user}" if login.user else "login with a token", error.code, error.message) from None
 
     def fileno(self) -> int:
@@ -97,22 +100,58 @@ class Connection:
         self.start(request, version)
         return self.finish(response, version)
 
-    def start(self, request: Message, version: int, earlier: int = 0) -> None:
-        """Send a request; `finish` returns its response. `earlier`: the number of requests whose responses are still to come."""
-        if self._login is not None and self.renews_login and not earlier:
-            self._log_in(self._login)
-        self._throttled_s = self._session.throttled_s(time.monotonic())
+    def start(self, request: Message, version: int) -> None:
+        """Send a request. `finish` returns the responses, in the order of their requests."""
         try:
-            self._socket.sendall(self._session.encode(request, version))
+            if self._login is not None and self.renews_login and not self.in_flight:
+                self._log_in(self._login)
+            self._throttled_s = self._session.throttled_s(time.monotonic())
+            self.in_flight += 1
+            self._transmit(self._session.encode(request, version))
+        except BaseException:
+            self.close()
+            raise
+
+    def finish(self, response: type[Response], version: int) -> Response:
+        """Receive the next response."""
+        try:
+            found = self._decode(response, version)
+        except BaseException:
+            self.close()
+            raise
+        self.in_flight -= 1
+        return found
+
+    def is_reusable(self) -> bool:
+        """Whether it is open and idle. A broker closes idle connections, and a request on one of those would have an unknown result."""
+        if self.is_closed or self.in_flight:
+            return False
+        if time.monotonic() - self._used_s > TRUSTED_S:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self, selectors.EVENT_READ)
+                has_ended = bool(selector.select(0))
+            if has_ended:
+                self.close()
+        return not self.is_closed
+
+    def _transmit(self, frame: bytes) -> None:
+        try:
+            self._socket.sendall(frame)
         except OSError as error:
             raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
 
-    def finish(self, response: type[Response], version: int, later: int = 0) -> Response:
-        """Receive the next response. `later`: the number of requests that were started after its own."""
+    def _decode(self, response: type[Response], version: int) -> Response:
         size = int.from_bytes(self._receive(4), "big")
         if not 4 <= size <= RESPONSE_BYTES_MAX:
             raise UnansweredError(f"{self.address} is not a Kafka broker, or expects TLS")
-        return self._session.decode(self._receive(size), response, version, time.monotonic(), later)
+        frame = self._receive(size)
+        self._used_s = time.monotonic()
+        try:
+            return self._session.decode(frame, response, version, self._used_s, self.in_flight - 1)
+        except ConnectionError as error:
+            raise UnansweredError(str(error)) from error
+        except ProtocolError as error:
+            raise InvalidResponseError(f"a broker sent an invalid response: {error}") from error
 
     def _receive(self, size: int) -> bytes:
         data = bytearray(size)
@@ -127,11 +166,12 @@ class Connection:
             except OSError as error:
                 raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
             if not count:
-                raise UnansweredError(f"{self.address} closed the connection without a response; if it wants a login or TLS, see --user and --tls-ca")
+                raise UnansweredError(f"{self.address} closed the connection without a response", Cause.CLOSED_BY_BROKER)
             filled += count
         return bytes(data)
 
     def close(self) -> None:
+        self.is_closed = True
         self._socket.close()
 
     def __enter__(self) -> Self:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -16,19 +16,16 @@ from typing import NamedTuple
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.offsets import list_offsets
 from chronik._kafka.client.connection.background import BackgroundClient
-from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import MetadataSnapshot
-from chronik._kafka.client.consuming.fetching import Asked, Fetched, Piece, fetch
+from chronik._kafka.client.consuming.fetch import FetchOptions, FetchPosition
 from chronik._kafka.client.consuming.settings import ConsumerSettings
-from chronik._kafka.client.errors import ConsumerStateError, RefusedError, is_temporary
+from chronik._kafka.client.consuming.unpacking import Fetched, PartitionRecords, fetch_records
+from chronik._kafka.client.errors import NO_TOPIC, ConsumerStateError, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.retries import BACKOFF_S_MAX, is_retriable
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
-
-_MOVED = frozenset(
-    {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.INCONSISTENT_TOPIC_ID, ErrorCode.UNKNOWN_LEADER_EPOCH}
-)
-"""With the temporary errors, they say that the metadata is outdated."""
 
 
 class Polled(NamedTuple):
@@ -63,12 +60,12 @@ class Assignment:
     `dropped`: for partitions that were taken away, the offset after their returned and uncommitted records.
     """
 
-    def __init__(self, connect: Callable[[], Client], settings: ConsumerSettings, wake: threading.Event) -> None:
+    def __init__(self, client: Client, settings: ConsumerSettings, wake: threading.Event) -> None:
         self.partitions: dict[TopicPartition, Partition] = {}
         self.dropped: dict[TopicPartition, int] = {}
         self.metadata = MetadataSnapshot()
         self.is_metadata_outdated = False
-        self._connect = connect
+        self._client = client
         self._settings = settings
         self._wake = wake
         self._fetchers: dict[int, BackgroundClient] = {}
@@ -135,7 +132,8 @@ class Assignment:
                 partition.failure = ConsumerStateError(f"{tp[0]}-{tp[1]} has {problem}, and auto.offset.reset is none; set a position")
 
     def _fail(self, partitions: Iterable[Partition], error: Exception) -> None:
-        if is_temporary(error) or (isinstance(error, RefusedError) and error.code in _MOVED):
+        is_missing = isinstance(error, RefusedError) and error.code in NO_TOPIC  # the topic may come back
+        if is_retriable(error) or is_missing:
             self.is_metadata_outdated = True
         else:
             for partition in partitions:
@@ -148,38 +146,40 @@ class Assignment:
             by_leader.setdefault(self.metadata.leaders[tp], {})[tp] = partition
         for node, partitions in by_leader.items():
             if node not in self._fetchers:
-                self._fetchers[node] = BackgroundClient(self._connect(), self._wake)
+                self._fetchers[node] = BackgroundClient(self._client.another(), self._wake)
             if self._fetchers[node].is_free and not any(one.records for one in partitions.values()):
                 self._fetch(node, partitions, wait_ms)
 
     def _fetch(self, node: int, partitions: Mapping[TopicPartition, Partition], wait_ms: int) -> None:
-        asked = {tp: Asked(one.topic_id, one.fetch_offset) for tp, one in partitions.items() if one.topic_id and one.fetch_offset is not None}
+        asked = {tp: FetchPosition(one.topic_id, one.fetch_offset) for tp, one in partitions.items() if one.topic_id and one.fetch_offset is not None}
         background = self._fetchers[node]
 
         def done(fetched: Fetched) -> None:
             background.rest(fetched.throttle_ms / 1000)
-            for tp, piece in fetched.pieces.items():
+            for tp, found in fetched.partitions.items():
                 partition = partitions[tp]
                 has_moved = partition.fetch_offset != asked[tp].offset or partition.records
                 if not has_moved:
-                    self._take(partition, piece)
+                    self._take(partition, found)
             if self.is_metadata_outdated:
-                background.rest(max(RETRY_S, fetched.throttle_ms / 1000))
+                background.rest(max(BACKOFF_S_MAX, fetched.throttle_ms / 1000))
 
         if asked:
-            work = partial(fetch, node=node, address=self.metadata.brokers[node], asked=asked, settings=self._settings, wait_ms=wait_ms)
+            settings = self._settings
+            options = FetchOptions(wait_ms, response_bytes=settings.fetch_bytes_max, bytes_min=settings.fetch_bytes_min, isolation=settings.isolation)
+            work = partial(fetch_records, node=node, positions=asked, options=options)
             background.start(work, done, partial(self._fail, partitions.values()))
 
-    def _take(self, partition: Partition, piece: Piece | Exception) -> None:
-        if isinstance(piece, Piece):
-            partition.records.extend(piece.records)
-            partition.fetch_offset = piece.next_offset
-            if not piece.records:
-                partition.position = piece.next_offset  # past the markers of transactions
-        elif isinstance(piece, RefusedError) and piece.code == ErrorCode.OFFSET_OUT_OF_RANGE:
+    def _take(self, partition: Partition, found: PartitionRecords | Exception) -> None:
+        if isinstance(found, PartitionRecords):
+            partition.records.extend(found.records)
+            partition.fetch_offset = found.next_offset
+            if not found.records:
+                partition.position = found.next_offset  # past the markers of transactions
+        elif isinstance(found, RefusedError) and found.code == ErrorCode.OFFSET_OUT_OF_RANGE:
             partition.fetch_offset = None
         else:
-            self._fail([partition], piece)
+            self._fail([partition], found)
 
     def collect(self) -> None:
         for background in self._fetchers.values():

@@ -11,12 +11,11 @@ from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.groups import BY_NAME_VERSION, Committed
 from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.metadata import read_layout
 from chronik._kafka.client.consuming.assignment import Assignment, Partition
 from chronik._kafka.client.consuming.membership import Generation
 from chronik._kafka.client.consuming.settings import ConsumerSettings
-from chronik._kafka.client.errors import ConsumerStateError, RefusedError, check
-from chronik._kafka.client.partitions import TopicPartition, by_topic
+from chronik._kafka.client.errors import NO_TOPIC, ConsumerStateError, RefusedError, check
+from chronik._kafka.client.partitions import NO_TOPIC_ID, TopicPartition, by_topic
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
@@ -27,7 +26,6 @@ from chronik._kafka.protocol._generated.offset_commit import (
 
 log = logging.getLogger(__name__)
 
-NO_TOPIC = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID})
 RENEWAL_S = 3_600.0
 """Automatic commits repeat unchanged positions this often, because the offsets of a group without members expire."""
 
@@ -158,7 +156,7 @@ def _send(
 
 
 def _topic(name: str, numbers: list[int], offsets: Mapping[TopicPartition, Committed], topic_ids: Mapping[str, bytes]) -> OffsetCommitRequestTopic:
-    topic = OffsetCommitRequestTopic(name=name, topic_id=topic_ids.get(name, bytes(16)))
+    topic = OffsetCommitRequestTopic(name=name, topic_id=topic_ids.get(name, NO_TOPIC_ID))
     for number in numbers:
         offset, metadata = offsets[name, number]
         topic.partitions.append(OffsetCommitRequestPartition(partition_index=number, committed_offset=offset, committed_metadata=metadata))
@@ -167,7 +165,7 @@ def _topic(name: str, numbers: list[int], offsets: Mapping[TopicPartition, Commi
 
 def _check_missing(client: Client, tps: set[TopicPartition], topic_ids: Mapping[str, bytes]) -> None:
     """Raise a temporary error if the coordinator has only not yet learned of a partition."""
-    metadata = read_layout(client, {name for name, _ in tps})
+    metadata = client.snapshot({name for name, _ in tps})
     for name, number in tps:
         is_same_topic = topic_ids.get(name) in (None, metadata.topic_id(name))
         if is_same_topic and number < metadata.count(name):

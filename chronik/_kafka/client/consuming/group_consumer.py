@@ -21,14 +21,15 @@ from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.administration.groups import Committed
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.background import BackgroundClient
-from chronik._kafka.client.connection.client import RETRY_S, Client
-from chronik._kafka.client.connection.metadata import MetadataSnapshot, read_layout
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.metadata import MetadataSnapshot
 from chronik._kafka.client.consuming.assignment import Assignment, Polled
 from chronik._kafka.client.consuming.committer import Committer
 from chronik._kafka.client.consuming.membership import OUT_OF_GENERATION, Generation, Membership
 from chronik._kafka.client.consuming.settings import ConsumerSettings
-from chronik._kafka.client.errors import DENIED, ConsumerStateError, RefusedError, UnreachableError, is_temporary
+from chronik._kafka.client.errors import DENIED, ClientError, ConsumerStateError, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.retries import BACKOFF_S_MAX, is_retriable
 from chronik._kafka.errors import ErrorCode
 
 FETCH_WAIT_MS = 500
@@ -39,15 +40,15 @@ INCOMPLETE_METADATA_AGE_S = 1.0
 
 
 class GroupConsumer:
-    """`connect` returns a new client, without connecting yet. Methods raise ConsumerStateError, RefusedError and UnreachableError."""
+    """`client` is only the pattern for its own clients. Methods raise ClientError."""
 
-    def __init__(self, connect: Callable[[], Client], settings: ConsumerSettings) -> None:
-        self._connect = connect
+    def __init__(self, client: Client, settings: ConsumerSettings) -> None:
+        self._client = client
         self._settings = settings
         self._wake = threading.Event()
-        self._background = BackgroundClient(connect(), self._wake)
+        self._background = BackgroundClient(client.another(), self._wake)
         """For all but fetches and membership. So commits arrive in their order."""
-        self._assignment = Assignment(connect, settings, self._wake)
+        self._assignment = Assignment(client, settings, self._wake)
         self._committer = Committer(self._background, self._assignment, settings)
         self._membership: Membership | None = None
         self._topics: frozenset[str] = frozenset()
@@ -91,7 +92,9 @@ class GroupConsumer:
             return False
         if self._membership is None:
             settings = self._settings
-            self._membership = Membership(self._connect(), settings.group, settings.session_timeout_ms, settings.rebalance_timeout_ms, self._wake)
+            self._membership = Membership(
+                self._client.another(), settings.group, settings.session_timeout_ms, settings.rebalance_timeout_ms, self._wake
+            )
         self._assignment.dropped.clear()
         self._use_topics(names, pattern)
         return True
@@ -213,7 +216,7 @@ class GroupConsumer:
     def _try_last_commit(self) -> None:
         try:
             self._commit_last()
-        except (ConsumerStateError, RefusedError, UnreachableError, OSError) as error:
+        except ClientError as error:
             self._committer.report(error)
 
     def _as_member(self, commit: Callable[[Generation | None], None]) -> None:
@@ -315,7 +318,7 @@ class GroupConsumer:
             return bool(self._topics or self._pattern)
         age_s = time.monotonic() - self._metadata_read_s
         if self._assignment.is_metadata_outdated:
-            return age_s >= RETRY_S
+            return age_s >= BACKOFF_S_MAX
         is_complete = self._assignment.has_all_leaders() and all(map(self._assignment.metadata.count, self._topics))
         return age_s >= (self._settings.metadata_age_s if is_complete else INCOMPLETE_METADATA_AGE_S)
 
@@ -331,11 +334,11 @@ class GroupConsumer:
                 self._use_metadata(metadata)
 
         def failed(error: Exception) -> None:
-            if not is_temporary(error):
+            if not is_retriable(error):
                 self._failure = error
 
         self._assignment.is_metadata_outdated = False
-        self._background.start(partial(read_layout, names=names, pattern=self._pattern, create=self._may_create_topics), done, failed)
+        self._background.start(partial(Client.snapshot, names=names, pattern=self._pattern, create=self._may_create_topics), done, failed)
 
     def _use_metadata(self, metadata: MetadataSnapshot) -> None:
         self._assignment.use_metadata(metadata)

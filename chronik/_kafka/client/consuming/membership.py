@@ -8,14 +8,15 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from chronik._kafka.client import assignors
-from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.connection.metadata import read_layout
-from chronik._kafka.client.errors import RefusedError, UnreachableError, check, is_temporary
+from chronik._kafka.client.errors import ClientError, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.retries import BACKOFF_S_MAX, is_retriable
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
 from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
@@ -101,10 +102,8 @@ class Membership:
         """One attempt. If it fails, the coordinator removes the member after the session timeout."""
         if self._member_id:
             request = LeaveGroupRequest(group_id=self._group, member_id=self._member_id)
-            try:
+            with suppress(ClientError):
                 client.coordinator(self._group).ask(request, LeaveGroupResponse, ONE_MEMBER_VERSION)
-            except (OSError, RefusedError, UnreachableError):
-                client.forget()
 
     def _run(self) -> None:
         with self._client:
@@ -142,14 +141,14 @@ class Membership:
             self._member_id = ""
         if code not in OUT_OF_GENERATION:
             self._coordinator = None
-            self._client.forget()
-        if is_temporary(error):
+            self._client.close()
+        if is_retriable(error):
             self._heartbeat_due_s = 0.0
-            time.sleep(RETRY_S)
+            time.sleep(BACKOFF_S_MAX)
         elif code not in OUT_OF_GENERATION:
             self._replace(status, Status(failure=error))
         elif status.joining is not None:
-            time.sleep(RETRY_S)
+            time.sleep(BACKOFF_S_MAX)
         elif code == ErrorCode.REBALANCE_IN_PROGRESS:
             self._replace(status, status._replace(is_outdated=True))
         else:
@@ -198,7 +197,7 @@ class Membership:
         if joined.leader == joined.member_id:
             subscriptions = {one.member_id: frozenset(assignors.read_subscription(one.metadata)) for one in joined.members}
             names = frozenset().union(*subscriptions.values())
-            metadata = read_layout(self._client, names)
+            metadata = self._client.snapshot(names)
             self._coordinator = None  # a retry may have closed it
             counts = {name: metadata.count(name) for name in names}
             assigned = assignors.ASSIGNORS[joined.protocol_name or ""](subscriptions, counts)

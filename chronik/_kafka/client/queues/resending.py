@@ -6,22 +6,24 @@ A consumer group stores how far that has come. After an interruption a letter ca
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import cache
 
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
-from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.errors import TOO_LARGE, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.client.producing.producer import TOO_LARGE, Producer
+from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.dead_letters import Origin, origin_of, unmarked
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
 
 PROGRESS_SUFFIX = ".resent"
+CODECS = (Codec.NONE, Codec.GZIP, Codec.ZSTD)
+"""A job may fit into its topic only when it is compressed. Every client can read gzip, so it comes before zstd."""
 
 
 @dataclass
@@ -34,10 +36,15 @@ class Resent:
 
 def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
     """Send the letters that are in `topic` now and were not sent before."""
+    with ExitStack() as stack:
+        producers = [stack.enter_context(Producer(client, codec)) for codec in CODECS]
+        return _resend(client, producers, group, topic, dry_run)
+
+
+def _resend(client: Client, producers: Sequence[Producer], group: str, topic: str, dry_run: bool) -> Resent:
     result, tps = Resent(), share_groups.positions(client, group)
     if not tps:
         raise RefusedError(f"dead letters of group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "it reads no topic; start one of its consumers first")
-    producers = cache(lambda name, codec: Producer(client, name, codec=codec))
     for number, end_offset, letters in _unsent(client, group, topic):
         by_partition: dict[TopicPartition, list[tuple[Origin, Record]]] = {}
         for letter in letters:
@@ -55,16 +62,16 @@ def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
     return result
 
 
-def _write(producers: Callable[[str, Codec], Producer], tp: TopicPartition, jobs: list[Record]) -> None:
-    """A job may fit into its topic only when it is compressed. Every client can read gzip, so it comes before zstd."""
-    for codec in (Codec.NONE, Codec.GZIP, Codec.ZSTD):
+def _write(producers: Sequence[Producer], tp: TopicPartition, jobs: list[Record]) -> None:
+    for producer in producers:
+        delivery = producer.send(tp[0], jobs, [tp[1]] * len(jobs))
         try:
-            for written in producers(tp[0], codec).write(jobs, [tp[1]] * len(jobs)):
-                jobs = jobs[written.records :]
+            delivery.result()
             return
         except RefusedError as error:
-            if error.code not in TOO_LARGE or codec == Codec.ZSTD:
+            if error.code not in TOO_LARGE or producer is producers[-1]:
                 raise
+        jobs = jobs[sum(one.records for one in delivery.written) :]
 
 
 def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, list[Record]]]:
@@ -72,7 +79,7 @@ def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, 
     numbers = [one.partition_index for one in client.topic(topic).partitions]
     done = groups.committed(client, group + PROGRESS_SUFFIX, [(topic, number) for number in numbers])
     reader = Reader(client, topic, numbers)
-    for number in numbers:  # one after the other, so that no fetch is on its way while the caller uses the connections
+    for number in numbers:
         for found in reader.read({number: done.get((topic, number), 0)}, follow=False):
             yield number, found[-1][1].offset + 1, [record for _, record in found]
 

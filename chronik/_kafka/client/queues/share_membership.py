@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.metadata import MetadataSnapshot, read_layout
+from chronik._kafka.client.connection.metadata import MetadataSnapshot
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.errors import RefusedError, UnreachableError, check
 from chronik._kafka.client.queues.share_holdings import TopicIdPartition
@@ -38,9 +38,9 @@ class ShareMembership:
 
     def __init__(self, client: Client, group: str, member: str, prepare: Prepare, wakeup: Wakeup, report: Callable[[Exception], None]) -> None:
         self.leaders: dict[TopicIdPartition, Leader] = {}
-        self.addresses: dict[int, tuple[str, int]] = {}
         self.readable: frozenset[bytes] = frozenset()
         self.changes = 0
+        self._cache = client.cache
         self._group = group
         self._member = member
         self._prepare = prepare
@@ -70,7 +70,7 @@ class ShareMembership:
         if now_s >= self._find_at_s and self._finding.is_free:
             self._find_at_s = now_s + REFRESH_S
             names = topics | {source.topic for source in self.leaders}
-            self._finding.start(partial(read_layout, names=names), partial(self._found, topics), self._not_found)
+            self._finding.start(partial(Client.snapshot, names=names), partial(self._found, topics), self._not_found)
         if now_s >= self._beat_at_s and self._beating.is_free:
             self._beat_at_s = now_s + REFRESH_S
             self._beating.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
@@ -79,7 +79,6 @@ class ShareMembership:
 
     def _found(self, topics: frozenset[str], metadata: MetadataSnapshot) -> None:
         before = dict(self.leaders)
-        self.addresses |= metadata.brokers
         for source in before:
             is_replaced = metadata.topic_id(source.topic) not in (None, source.topic_id)
             if is_replaced:
@@ -101,7 +100,7 @@ class ShareMembership:
     def _maybe_follow(self, source: TopicIdPartition, leader: Leader) -> None:
         """A broker may tell of an earlier leader. Leaving the present one would end the locks."""
         known = self.leaders.get(source)
-        if leader.node in self.addresses and (known is None or leader.epoch >= known.epoch):
+        if leader.node in self._cache.addresses and (known is None or leader.epoch >= known.epoch):
             self.leaders[source] = leader
 
     def _not_found(self, error: Exception) -> None:

@@ -15,13 +15,14 @@ from math import inf
 from uuid import uuid4
 
 from chronik._kafka.client.connection.background import BackgroundClient
-from chronik._kafka.client.connection.client import RETRY_S, Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.errors import RefusedError, UnreachableError, is_temporary, without_flags
+from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
 from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.queues.share_membership import Prepare, ShareMembership
 from chronik._kafka.client.queues.share_session import Acknowledgement, Outcome, ShareSession
+from chronik._kafka.client.retries import BACKOFF_S_MAX, is_retriable
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import RECLAIM_MS, Verdict
 
@@ -91,7 +92,7 @@ class SharePump:
             self._renew(now_s)
         if self._planned != (self._membership.changes, topics):
             self._plan(topics, now_s)
-        wake_at_s = now_s + RETRY_S if self._membership.is_busy(now_s) else self._renew_at_s
+        wake_at_s = now_s + BACKOFF_S_MAX if self._membership.is_busy(now_s) else self._renew_at_s
         for node, link in self._links.items():
             wake_at_s = min(wake_at_s, self._guarded(link, partial(self._serve, node, link, now_s)))
         for key, _ in self._selector.select(max(wake_at_s - time.monotonic(), 0)):
@@ -152,20 +153,13 @@ class SharePump:
             link.fetched = frozenset(sources & fetched)
 
     def _connect(self, node: int, link: _Link) -> None:
-        address = self._membership.addresses[node]
-
-        def connect(client: Client) -> Connection:
-            client.forget()
-            client.brokers[node] = address
-            return client.broker(node)
-
         def connected(connection: Connection) -> None:
             link.session = ShareSession(connection, self._group, self._member)
             self._selector.register(connection, selectors.EVENT_READ, link)
             with self._lock:
                 self._holdings.repeat_all(link.sources, time.monotonic())
 
-        link.background.start(connect, connected, partial(self._fail, link))
+        link.background.start(partial(Client.broker, node_id=node), connected, partial(self._fail, link))
 
     def _disconnect(self, link: _Link) -> None:
         if link.session is not None:
@@ -178,15 +172,15 @@ class SharePump:
             self._log.info("The connection to a leader of group %s is lost: %s", self._group, error)
         self._report(error)
         self._disconnect(link)
-        link.background.rest(RETRY_S)
+        link.background.rest(BACKOFF_S_MAX)
         self._membership.doubt_leaders()
 
     def _guarded(self, link: _Link, work: Callable[[], float]) -> float:
         try:
             return work()
-        except (OSError, RefusedError, UnreachableError) as error:
+        except (ClientError, OSError) as error:
             self._fail(link, error)
-            return time.monotonic() + RETRY_S
+            return time.monotonic() + BACKOFF_S_MAX
 
     # Requests
 
@@ -197,7 +191,7 @@ class SharePump:
         if session is None and link.background.is_free:
             self._connect(node, link)
         if session is None or not session.is_ready(now_s):
-            return now_s + RETRY_S
+            return now_s + BACKOFF_S_MAX
         with self._lock:
             asked = self._portion(link, session)
             due_s = self._holdings.next_due_s(link.sources)
@@ -285,7 +279,7 @@ class SharePump:
                     self._holdings.forget(job)
 
     def _rest(self, session: ShareSession, error: RefusedError, now_s: float) -> None:
-        session.rests_until_s = now_s + RETRY_S
+        session.rests_until_s = now_s + BACKOFF_S_MAX
         self._membership.doubt_leaders()
         self._report(error)
 
@@ -296,10 +290,10 @@ class SharePump:
         if now_s - last_s > QUIET_S:
             first_s = now_s
         self._troubled_s = first_s, now_s
-        if is_temporary(error) and now_s - first_s < QUIET_S:
+        if is_retriable(error) and now_s - first_s < QUIET_S:
             self._log.debug("%s", error)
             return
         self._warn_at_s = {text: at_s for text, at_s in self._warn_at_s.items() if at_s > now_s}
         if str(error) not in self._warn_at_s:
             self._warn_at_s[str(error)] = now_s + WARN_EVERY_S
-            self._log.warning("%s. Trying again", without_flags(error).rstrip("."))
+            self._log.warning("%s. Trying again", str(error).rstrip("."))

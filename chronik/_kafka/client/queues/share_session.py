@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.errors import RefusedError, check
+from chronik._kafka.client.errors import LeaderRefusedError, NetworkError, RefusedError, check
 from chronik._kafka.client.queues.share_holdings import Job, TopicIdPartition
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.records.reader import Record, RecordError, read_batches
@@ -114,7 +114,7 @@ class ShareSession:
         request.member_id = self._member
         request.share_session_epoch = self._epoch
         self._epoch = self._epoch % EPOCH_MAX + 1
-        self.connection.start(request, VERSION, earlier=len(self._sent))
+        self.connection.start(request, VERSION)
         self._sent.append(sent)
 
     # Responses
@@ -122,9 +122,9 @@ class ShareSession:
     def receive(self) -> Answer:
         """Call it when the connection is readable."""
         if not self._sent:
-            raise ConnectionError(f"{self.connection.address} closed the connection")
+            raise NetworkError(f"{self.connection.address} closed the connection")
         sent = self._sent.popleft()
-        response: Any = self.connection.finish(sent.response, VERSION, later=len(self._sent))
+        response: Any = self.connection.finish(sent.response, VERSION)
         check(response.error_code, f"share group {self._group}", response.error_message)
         results = {(topic.topic_id, one.partition_index): one for topic in response.responses for one in topic.partitions}
         is_fetch = sent.response is share_fetch.ShareFetchResponse
@@ -150,7 +150,7 @@ class ShareSession:
 
 
 def _refusal(action: str, source: TopicIdPartition, code: int, message: str | None) -> RefusedError:
-    return RefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
+    return LeaderRefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
 
 
 def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterator[Job]:

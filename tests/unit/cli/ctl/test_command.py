@@ -14,10 +14,8 @@ from typer.testing import CliRunner
 
 import chronik
 from benchmarks.ports import free_ports
-from chronik._kafka.client.connection.connection import UnsupportedApiError
-from chronik._kafka.client.errors import RefusedError, UnreachableError, check
+from chronik._kafka.client.errors import InvalidResponseError, RefusedError, UnreachableError, UnsupportedApiError, check
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol.errors import ProtocolError
 from cli.ctl.app import app
 from cli.ctl.command import Answer, Session, command, repeat
 from cli.ctl.exits import CommandError, Exit, explain
@@ -129,7 +127,7 @@ def test_help_imports_little() -> None:
         (RefusedError("cluster", 31), Exit.DENIED),
         (RefusedError("topic a", ErrorCode.TOPIC_ALREADY_EXISTS), Exit.FAILED),
         (UnsupportedApiError("old"), Exit.FAILED),
-        (ProtocolError("garbage"), Exit.FAILED),
+        (InvalidResponseError("garbage"), Exit.FAILED),
         (FileNotFoundError(2, "No such file or directory", "records.txt"), Exit.USAGE),
         (CommandError(Exit.DENIED, "no"), Exit.DENIED),
         (KeyError("a mistake of ours"), None),

@@ -6,10 +6,9 @@ import pytest
 import typer
 
 from chronik._kafka.client.connection.login import Login
-from cli.ctl.access import access_of
+from chronik._kafka.client.settings.contexts import Contexts
 from cli.ctl.app import app
 from cli.ctl.command import CommandError, session_of
-from cli.ctl.contexts import Contexts
 from tests.certificates import make_authority
 
 LOGIN = 'sasl.mechanism=PLAIN\nsasl.jaas.config=a.PlainLoginModule required username="ann" password="hush";\n'
@@ -33,11 +32,15 @@ def test_every_command_with_a_login_has_the_flag():
     assert all("--command-config" in one for one in found)
 
 
+def access_of(**flags):
+    return session_of(flags).access()
+
+
 def test_flags_take_precedence_over_the_file(file, monkeypatch):
     monkeypatch.setenv("CHRONIKCTL_PASSWORD", "other")
     access = access_of(client_file=file)
     assert (access.login, len(access.tls.get_ca_certs()), access.tls.verify_mode) == (Login("ann", "hush", "PLAIN"), 1, ssl.CERT_REQUIRED)
-    assert access_of("bob", client_file=file).login == Login("bob", "other")
+    assert access_of(user="bob", client_file=file).login == Login("bob", "other")
     servers = [session_of({"servers": given, "context": None, "client_file": file})._servers for given in (None, "b:2")]
     assert servers == ["a:1", "b:2"]
 
@@ -45,7 +48,7 @@ def test_flags_take_precedence_over_the_file(file, monkeypatch):
 def test_the_file_takes_precedence_over_a_context(file, monkeypatch):
     monkeypatch.setenv("CHRONIKCTL_PASSWORD", "other")
     monkeypatch.setattr(Contexts, "get", lambda *_: {"servers": "a:1", "user": "boss", "tls_ca": "system"})
-    monkeypatch.setattr(Contexts, "__init__", lambda self: vars(self).update(named={}, current=None))
+    monkeypatch.setattr(Contexts, "__init__", lambda self, _: vars(self).update(named={}, current=None))
     access = session_of({"servers": None, "context": "own", "user": None, "tls_ca": None, "client_file": file}).access()
     assert (access.login.user, len(access.tls.get_ca_certs())) == ("ann", 1)
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as java_murmur2
 
 from chronik._formats.json_records import to_json
-from chronik._kafka.client.producing.producer import murmur2
+from chronik._kafka.client.producing.partitioner import murmur2
 from chronik._kafka.records.reader import Record
 from chronik._values.lines import read_lines
 from cli.ctl.bench import percentile

@@ -9,11 +9,12 @@ from datetime import datetime
 
 import pytest
 
+from chronik._kafka.client.settings.addresses import addresses_of
+from chronik._kafka.client.settings.contexts import Contexts
 from chronik._kafka.records.reader import Record
 from chronik._values import lines
-from cli.ctl.access import access_of, new_password
+from cli.ctl.access import new_password
 from cli.ctl.command import Answer, Session, execute
-from cli.ctl.contexts import Contexts, addresses_of
 from cli.ctl.data import _print
 from cli.ctl.exits import CommandError
 from cli.ctl.output import table
@@ -123,7 +124,7 @@ def test_files_as_windows_saves_them(encoding, node, tmp_path, contexts_file, mo
     assert node.requests[-1][1:] == ("Bearer secret", {"at_a_time": 10, "bytes_per_second": 1 << 20, "moves": [move]})
     contexts_file.parent.mkdir()
     contexts_file.write_text('{"contexts": {"a": {"user": "jörg", "token": null}}}\r\n', encoding)
-    assert Contexts().named == {"a": {"user": "jörg"}}
+    assert Contexts(print).named == {"a": {"user": "jörg"}}
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(" pä \r\n".encode(encoding))))
     assert new_password("ann") == " pä "
 
@@ -137,7 +138,7 @@ def test_a_wrong_token_is_not_printed(node):
 def test_the_mistake_of_a_certificate_is_named(tmp_path):
     (tmp_path / "ca.pem").write_text("-----BEGIN CERTIFICATE-----", "utf-16")
     with pytest.raises(CommandError, match="UTF-16"):
-        access_of(tls_ca=str(tmp_path / "ca.pem"))
+        Session(access={"tls_ca": str(tmp_path / "ca.pem")}).access()
 
 
 @pytest.mark.parametrize("terminal", [True, False])

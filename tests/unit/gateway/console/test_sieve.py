@@ -1,5 +1,6 @@
 """A search with a sieve finds what one that decodes every record finds."""
 
+from contextlib import nullcontext
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -47,7 +48,7 @@ def serve(monkeypatch, batches):
         records = b"".join([batch for end, batch in batches if end > offset][:3])
         return [(place, SimpleNamespace(error_code=0, last_stable_offset=batches[-1][0], records=records, aborted_transactions=None))]
 
-    monkeypatch.setattr(reading, "Fetcher", lambda *_: SimpleNamespace(fetch=fetch))
+    monkeypatch.setattr(reading, "Fetcher", lambda *_: nullcontext(SimpleNamespace(fetch=fetch)))
     return partial(reading.read_ranges, SimpleNamespace(seconds=600), "t")
 
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import MagicMock
 
 import pytest
 
-from chronik._kafka.client.consuming.reader import Fetcher
 from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
@@ -47,7 +45,7 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def feed(values: list[bytes], text: str = "", per_second: int = 0, start: int = 0) -> tuple[Feed, list[float]]:
         clock = [0.0]
-        made = Feed(None, None, Subscription(("orders",), {PLACE: start}, parse_filter(text), per_second), lambda: clock[0])  # type: ignore[arg-type]
+        made = Feed(None, Subscription(("orders",), {PLACE: start}, parse_filter(text), per_second), lambda: clock[0])  # type: ignore[arg-type]
         made._fetcher.records = [Record(offset, 0, b"k", value) for offset, value in enumerate(values)]  # type: ignore[attr-defined]
         return made, clock
 
@@ -90,16 +88,3 @@ def test_headers_count_for_the_limits_of_memory(make: Any) -> None:
     assert [len(next(messages)["records"]) for _ in range(2)] == [0, 1]
     batch = bytes(build_batch(made._fetcher.records, 0))
     assert committed_records(PartitionData(records=batch + (2).to_bytes(8, "big") + batch[8:]), 0, 1000)[0] == 2
-
-
-def test_each_partition_is_first_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A broker fills its response in the order of the request. So busy partitions could hold back the others for ever."""
-    offsets, client = {("a", 0): 0, ("a", 1): 0, ("b", 0): 0}, MagicMock(retry=lambda work: work())
-    client.broker().finish().configure_mock(error_code=0, throttle_time_ms=0)
-    monkeypatch.setattr("chronik._kafka.client.consuming.reader.leaders", lambda *_: {1: list(offsets)})
-    monkeypatch.setattr("chronik._kafka.client.consuming.reader.selectors", MagicMock())
-    fetcher = Fetcher(client)
-    for _ in offsets:
-        fetcher.fetch(offsets)
-    first = [call.args[0].topics[0] for call in client.broker().start.call_args_list]
-    assert {(one.topic, one.partitions[0].partition) for one in first} == set(offsets)

@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from chronik._formats.json_records import from_json
-from chronik._kafka.client.errors import RefusedError, UnknownResultError
+from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
 from gateway.live.session import CLOSE_LATER, Session, parse_subscription
 
@@ -64,14 +64,6 @@ async def exchange(requests: list[object], count: int) -> list[Any]:
     received.put_nowait({"type": "websocket.disconnect"})
     await task
     return found
-
-
-async def test_sequence_numbers_of_a_failed_write_are_not_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    producers = MagicMock()
-    producers.return_value.write.side_effect = [UnknownResultError("timeout"), [], []]
-    monkeypatch.setattr("gateway.live.session.Producer", producers)
-    await exchange([{"type": "produce", "topic": "a", "records": [{}]}] * 3, 3)
-    assert producers.call_count == 2
 
 
 async def test_a_partition_that_has_moved_is_no_error_of_the_client(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from broker.io.key_stores import read_store
-from broker.metadata.mirrors import SourceAccess
-from broker.security.jaas import read_entry
+from chronik._kafka.security.client_access import ClientAccess
+from chronik._kafka.security.jaas import read_entry
+from chronik._kafka.security.key_stores import read_store
 from chronik._values.path import read_path
+from chronik._values.properties import parse_properties
 from chronik._values.text import read_text_file
-from cli.properties import parse_properties
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
@@ -44,7 +44,7 @@ def read_values(path: Path) -> dict[str, str]:
     return {name: found.value.strip() for name, found in parse_properties(read_text_file(path, latin1=True)).items()}
 
 
-def read_access(path: Path) -> tuple[SourceAccess, list[str]]:
+def read_access(path: Path) -> tuple[ClientAccess, list[str]]:
     """Also returns the names that have no effect. Raises ValueError, without any secret, or OSError."""
     values = read_values(path)
     properties = _Properties(values)
@@ -56,7 +56,7 @@ def read_access(path: Path) -> tuple[SourceAccess, list[str]]:
     tls = protocol.endswith("SSL")
     check_host = properties.get("ssl.endpoint.identification.algorithm", "https").lower() not in ("", "none")
     stores = _stores(properties) if tls else ("", "", "")
-    access = SourceAccess(tls, check_host, *stores)
+    access = ClientAccess(tls, check_host, *stores)
     if protocol.startswith("SASL"):
         access = _with_login(access, properties)
     unused = sorted(name for name in properties.unused if re.fullmatch(r"[a-z]+(\.[a-z0-9]+)+", name))  # a stray line may be part of a secret
@@ -76,7 +76,7 @@ def _stores(properties: _Properties) -> tuple[str, str, str]:
     return trusted, key, key_password if "ENCRYPTED" in key else ""
 
 
-def _with_login(access: SourceAccess, properties: _Properties) -> SourceAccess:
+def _with_login(access: ClientAccess, properties: _Properties) -> ClientAccess:
     mechanism = (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms")).upper()
     _, options = read_entry(properties.get("sasl.jaas.config"))
     if mechanism not in MECHANISMS or options.get("tokenauth", "").lower() == "true":
@@ -89,7 +89,7 @@ def _with_login(access: SourceAccess, properties: _Properties) -> SourceAccess:
     return replace(access, mechanism=mechanism, user=user, password=password)
 
 
-def _with_client_credentials(access: SourceAccess, properties: _Properties, options: Mapping[str, str]) -> SourceAccess:
+def _with_client_credentials(access: ClientAccess, properties: _Properties, options: Mapping[str, str]) -> ClientAccess:
     """`options`: of sasl.jaas.config. As in Java, a property takes precedence."""
 
     def get(name: str) -> str:

@@ -29,7 +29,7 @@ def reader_of(monkeypatch, responses):
     monkeypatch.setattr(consumer, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(consumer.Fetcher, "fetch", fetch)
     monkeypatch.setattr(consumer, "list_offsets", lambda _, wanted, *__: {PLACE: 0 if wanted[PLACE] == EARLIEST else 2})
-    return consumer.Reader(SimpleNamespace(seconds=TIMEOUT_S), "orders", [0]), clock
+    return consumer.Reader(SimpleNamespace(seconds=TIMEOUT_S, topic=lambda _: SimpleNamespace(topic_id=b"id")), "orders", [0]), clock
 
 
 @pytest.mark.parametrize("pause", [["empty"] * 60, ["throttled"] * 200 + ["empty"]])

@@ -6,8 +6,6 @@ import codecs
 import re
 from pathlib import Path
 
-from broker.config import TlsConfig
-
 _MISTAKES = (
     (rb"\A(\xff\xfe|\xfe\xff)|-\0-\0-\0", "is UTF-16; save it as UTF-8"),
     (rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)", "is binary (DER, PKCS #12 or JKS); convert it to PEM with openssl"),
@@ -25,9 +23,9 @@ def read_pem(path: str) -> bytes:
     return Path(path).read_bytes().replace(codecs.BOM_UTF8, b"")
 
 
-def find_mistake(config: TlsConfig) -> str:
+def find_mistake(cert_file: str, key_file: str, ca_file: str) -> str:
     """The file that OpenSSL has probably refused, and why; "" if nothing is found."""
-    for path, kind in ((config.cert_file, "CERTIFICATE"), (config.key_file or config.cert_file, "PRIVATE KEY"), (config.ca_file, "CERTIFICATE")):
+    for path, kind in ((cert_file, "CERTIFICATE"), (key_file or cert_file, "PRIVATE KEY"), (ca_file, "CERTIFICATE")):
         if not path:
             continue
         try:

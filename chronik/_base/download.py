@@ -9,26 +9,24 @@ from urllib import request
 from urllib.error import HTTPError
 from urllib.parse import urlsplit
 
-from broker.config import KeyStores, TlsConfig
-from broker.io.key_stores import load_trust
 from chronik._base.address import is_loopback
-from wal.system import tls_context
+from chronik._base.tls import tls_context
 
 BYTES_MAX = 1024 * 1024
 TIMEOUT_S = 10
 
 
 def download(
-    url: str, ca_file: str = "", ca_password: str = "", *, form: bytes | None = None, headers: Sequence[tuple[str, str]] = (), timeout_s: float = 0
+    url: str, tls: ssl.SSLContext | None = None, *, form: bytes | None = None, headers: Sequence[tuple[str, str]] = (), timeout_s: float = 0
 ) -> bytes:
-    """`ca_file` "": trust the authorities of this machine. `form`: the body of a POST. Raises OSError or ValueError."""
+    """`tls` None: trust the authorities of this machine. `form`: the body of a POST. Raises OSError or ValueError."""
     parts = urlsplit(url)
     opener = request.OpenerDirector()
     opener.addheaders = [("User-Agent", "chronik"), *headers]
     for kind in (request.FileHandler, request.HTTPHandler, request.UnknownHandler, request.HTTPErrorProcessor, request.HTTPDefaultErrorHandler):
         opener.add_handler(kind())
     if parts.scheme == "https":
-        opener.add_handler(request.HTTPSHandler(context=_trusting(ca_file, ca_password)))
+        opener.add_handler(request.HTTPSHandler(context=tls or tls_context()))
     if parts.hostname and not is_loopback(parts.hostname):
         opener.add_handler(request.ProxyHandler())
     try:
@@ -42,11 +40,3 @@ def download(
     if len(document) > BYTES_MAX:
         raise ValueError(f"it has more than {BYTES_MAX} bytes")
     return document
-
-
-def _trusting(ca_file: str, password: str) -> ssl.SSLContext:
-    if not ca_file:
-        return tls_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    load_trust(context, TlsConfig("", ca_file=ca_file), KeyStores(trust_password=password))
-    return context

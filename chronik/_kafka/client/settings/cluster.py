@@ -1,0 +1,131 @@
+"""Turns what a user has given into the login, the TLS context and the client of a cluster.
+
+Precedence: a single setting, the URL, the properties file, tokens in the environment. `contexts.py` completes the settings first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields
+from functools import cached_property
+from ssl import SSLContext
+from typing import Any
+
+import msgspec
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.login import Access, Login
+from chronik._kafka.client.errors import Cause
+from chronik._kafka.client.settings.addresses import addresses_of
+from chronik._kafka.client.settings.errors import SettingError, reading
+from chronik._kafka.client.settings.logins import PASSWORD, read_login
+from chronik._kafka.client.settings.tls import tls_of_options
+from chronik._kafka.client.settings.url import ClusterUrl, is_url, read_url
+from chronik._kafka.security.client_access import ClientAccess, client_context, request_grant
+from chronik._kafka.security.client_properties import read_access
+from chronik._kafka.security.credentials import OAUTHBEARER
+from chronik._values.address import LOCAL_CLUSTER
+from chronik._values.path import read_path
+from chronik._values.text import bare
+
+SYSTEM = "system"
+"""In place of a file: the authorities of this machine."""
+_NO_URL = ClusterUrl([], None, None, None, None)
+
+AskPassword = Callable[[str], str]
+"""Takes the question. It is called only if no setting or variable has the password."""
+
+
+def never_ask(_question: str) -> str:
+    raise SettingError(f"a password is needed; set {PASSWORD}")
+
+
+@dataclass(frozen=True)
+class ClusterSettings:
+    """`servers`: addresses or a URL. `client_file`: the properties of a Java or librdkafka client. Methods raise SettingError."""
+
+    servers: str = field(default=LOCAL_CLUSTER, repr=False)
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    sasl_mechanism: str | None = None
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    client_file: str | None = None
+
+    @classmethod
+    def of(cls, given: Mapping[str, Any]) -> ClusterSettings:
+        """Ignores the keys of other settings."""
+        return cls(**{one.name: given[one.name] for one in fields(cls) if given.get(one.name) is not None})
+
+    def client(self, timeout_s: float, ask_password: AskPassword = never_ask) -> Client:
+        """Connects at its first request."""
+        addresses = addresses_of(self.servers, "servers")
+        access = self.access(ask_password)
+        if any(one.tls for one in addresses) and access.tls is None:
+            raise SettingError("{servers} asks for TLS; add {tls_ca} with a file of trusted certificates, or {tls_ca} system")
+        if any(one.scheme.startswith("sasl_") for one in addresses) and access.login is None:
+            raise SettingError("{servers} asks for a login; add {user}")
+        return Client([(one.host, one.port) for one in addresses], timeout_s, access=access)
+
+    def access(self, ask_password: AskPassword = never_ask) -> Access:
+        return Access(self.login(ask_password), self.tls())
+
+    def login(self, ask_password: AskPassword = never_ask) -> Login | None:
+        """With OAUTHBEARER in the properties file, this asks the issuer for a token."""
+        url = self._url
+        if self.user and url.user and self.user != url.user:
+            raise SettingError("{user} is {given}, but the URL names {named}; give only one of the two", given=self.user, named=url.user)
+        user = self.user or url.user
+        mechanism = self.sasl_mechanism if self.sasl_mechanism is not None else url.mechanism
+        if url.password and not user and (mechanism or "").upper() != OAUTHBEARER:
+            raise SettingError("{servers} has a password, but no user; write user:password@host:port")
+        if not user and self.file is not None and self.file.mechanism:
+            return _login_of_file(self.file)
+        return read_login(user, mechanism, ask_password, self.password or url.password)
+
+    def tls(self) -> SSLContext | None:
+        options = self._url.tls_options
+        if self.tls_cert and not self.tls_ca and options is None:
+            raise SettingError("{tls_cert} needs {tls_ca}: the certificates that the brokers must have")
+        if self.tls_ca or self.tls_cert or options:
+            return self._tls_of_files(options or {})
+        if self.file is not None and self.file.tls:
+            try:
+                return client_context(self.file)
+            except (OSError, ValueError) as error:
+                raise SettingError("{client_file}: its key store or trust store cannot be used: {why}", why=error) from error
+        return None if options is None else tls_of_options(options)
+
+    @cached_property
+    def file(self) -> ClientAccess | None:
+        """What the properties file says."""
+        if not self.client_file:
+            return None
+        with reading("{client_file}"):
+            return read_access(read_path(self.client_file))[0]
+
+    @cached_property
+    def _url(self) -> ClusterUrl:
+        with reading("{servers}"):
+            return read_url(self.servers) if is_url(self.servers) else _NO_URL
+
+    def _tls_of_files(self, of_url: Mapping[str, str]) -> SSLContext:
+        options = dict(of_url)
+        if self.tls_ca:
+            with reading("{tls_ca}"):
+                options["ca_certs"] = "" if bare(self.tls_ca) == SYSTEM else str(read_path(self.tls_ca))
+        if self.tls_cert:
+            with reading("{tls_cert}"):
+                options |= {"certfile": str(read_path(self.tls_cert)), "keyfile": ""}
+        with reading("{tls_ca}" if self.tls_ca else "{tls_cert}" if self.tls_cert else "{servers}"):
+            return tls_of_options(options)
+
+
+def _login_of_file(access: ClientAccess) -> Login:
+    if access.mechanism != OAUTHBEARER:
+        return Login(access.user, access.password, access.mechanism)
+    try:
+        return Login("", request_grant(access).access_token, OAUTHBEARER, extensions=access.extensions)
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        template = "the issuer gives no token: {why}; check sasl.oauthbearer.token.endpoint.url, the client id and its secret"
+        raise SettingError(template, Cause.NO_ISSUER if isinstance(error, OSError) else Cause.DENIED, why=error) from error
