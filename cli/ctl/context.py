@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -47,12 +47,15 @@ def set_context(
     """
     from chronik._kafka.client.settings.addresses import addresses_of
     from chronik._kafka.client.settings.contexts import FIELDS
+    from chronik._kafka.client.settings.url import without_secrets
     from chronik._values.secret import read_token
 
     contexts = _contexts()
     for key, text in (("servers", servers), ("admin", admin), ("registry", registry)):
         if text:
             addresses_of(text, key)
+    if servers and without_secrets(servers) != servers:
+        raise usage("a context stores no password; leave it out of the URL, and set CHRONIKCTL_PASSWORD")
     with reading("--token"):
         token = token and read_token(token)
     with reading("--tls-ca or --tls-cert"):
@@ -81,17 +84,14 @@ def use(session: Session, name: Annotated[str | None, typer.Argument(help="Name 
 
 @command(app, "list", LOCAL)
 def list_contexts(session: Session) -> Answer:
-    """List the contexts, without their tokens and passwords."""
+    """List the contexts, without their tokens."""
     from chronik._kafka.client.settings.contexts import FIELDS
-    from chronik._kafka.client.settings.url import without_secrets
 
     contexts = _contexts()
-    rows: list[dict[str, Any]] = [
+    rows = [
         {"name": name, "current": name == contexts.current, **{key: one.get(key) for key in FIELDS if key != "token"}}
         for name, one in sorted(contexts.named.items())
     ]
-    for row in rows:
-        row["servers"] = row["servers"] and without_secrets(row["servers"])
     return Answer(rows, table(rows, COLUMNS) if rows else ["no contexts"])
 
 

@@ -1,6 +1,5 @@
 """Addresses, login and TLS from a URL: the library, `kraft-ctl`, `chronik.sql` and Celery read them alike."""
 
-import json
 import ssl
 import subprocess
 from urllib.parse import quote
@@ -109,11 +108,12 @@ def test_each_front_end_names_its_own_settings(servers, user, text):
     assert str(of_sql.value).startswith(text.format(servers="bootstrap_servers=", user="user="))
 
 
-def test_sql_reads_a_context_in_its_own_process_and_no_list_shows_the_password(contexts, monkeypatch):
-    for arguments in (["set", "far", "-b", f"chroniks://ann:{SECRET}@far"], ["use", "far"]):
+def test_sql_reads_a_context_in_its_own_process_and_a_context_stores_no_password(contexts, monkeypatch):
+    refused = CliRunner().invoke(app, ["context", "set", "far", "-b", f"chroniks://ann:{SECRET}@far"])
+    assert refused.exit_code == 2 and SECRET not in refused.output and not contexts.exists()
+    for arguments in (["set", "far", "-b", "chroniks://ann@far"], ["use", "far"]):
         assert CliRunner().invoke(app, ["context", *arguments]).exit_code == 0
-    listed = CliRunner().invoke(app, ["context", "list", "--format", "json"]).output
-    assert json.loads(listed)[0]["servers"] == "chroniks://ann:**@far"
+    monkeypatch.setenv("CHRONIKCTL_PASSWORD", SECRET)
     monkeypatch.setattr(subprocess, "Popen", None)
     access = connect({}, None, 1)._client.access
     assert access.login == Login("ann", SECRET) and access.tls is not None
