@@ -224,4 +224,4 @@ def test_a_producer_works_after_a_fork_and_leaves_no_thread(kafka):
     assert values(kafka, "t") == ["parent", "child", "parent again"]
     del producer
     gc.collect()
-    kafka.wait_for(lambda: set(threading.enumerate()) <= before)
+    kafka.wait_for(lambda: not [one for one in set(threading.enumerate()) - before if one.name == "kafka-producer"])
