@@ -114,12 +114,16 @@ def _payloads(log):
 
 
 def _committed(payloads):
-    pending = {}
+    """The log may begin with batches that the tiered blocks before it have, too."""
+    pending, last_offset = {}, -1
     for payload in payloads:
         position = 0
         for offset, _, attributes, _, _, producer_id, _, _ in stored_batches((payload,)):
             end = position + 12 + int.from_bytes(payload[position + 8 : position + 12])
             batch, position = payload[position:end], end
+            if offset <= last_offset:
+                continue
+            last_offset = offset
             if attributes & CONTROL_BIT:
                 records = pending.pop(producer_id, [])
                 yield from records if records and markers_of((batch,))[offset].commit else ()
