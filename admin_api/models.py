@@ -104,6 +104,7 @@ class HealthReport(BaseModel):
     stage: str
     reasons: list[str] = []
     problems: list[Problem] = []
+    notices: list[Problem] = []
 
 
 class ErrorReport(BaseModel):

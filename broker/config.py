@@ -6,7 +6,7 @@ Addresses are "host:port". A worker may get this value from a supervisor of an e
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, fields, replace
 from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -67,6 +67,12 @@ def key(kind: Kind, default: _V, doc: str, low: int = 0, high: int = 2**63 - 1, 
     """Declare a field as a key. Without `name`, the key has the name of the field, in the `SECTION` of its class. `more`: see `Key`."""
     declared = Key(name, kind, default, doc, low, high, **more)
     return field(default=default, repr=not declared.secret, metadata={"key": declared})
+
+
+def keys_of(owner: Any) -> dict[str, Key]:
+    """The keys of a class, with their full names, by the name of their field."""
+    prefix = f"{owner.SECTION}." if hasattr(owner, "SECTION") else ""
+    return {one.name: replace(found, name=found.name or prefix + one.name) for one in fields(owner) if (found := one.metadata.get("key"))}
 
 
 class Seed(NamedTuple):

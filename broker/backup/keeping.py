@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from broker.backup.archive import Backup, BackupError
+from broker.io.cluster_time import UNKNOWN
 from broker.remote.limits import BackupLimits
 
 CLOCK_AHEAD_MS_MAX = 600_000
@@ -25,6 +26,8 @@ def collection_pause_ms(keep_ms: int, limits: BackupLimits) -> int:
 
 def check_clock(newest_ms: int, usual_ms: int) -> None:
     """Raise BackupError if the newest backup's time is far ahead of the clocks of most nodes. All other backups would seem to have expired."""
+    if usual_ms == UNKNOWN:
+        raise BackupError("the clocks of most nodes are not known; start the nodes that are down")
     if newest_ms > usual_ms + CLOCK_AHEAD_MS_MAX:
         raise BackupError(f"the controller's clock is {(newest_ms - usual_ms) // 60_000} minutes ahead of the other nodes; correct it")
 

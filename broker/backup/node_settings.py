@@ -38,9 +38,12 @@ def live_settings(config: NodeConfig, stored: Mapping[int, Mapping[str, str]]) -
     return settings
 
 
-def note_settings(config: NodeConfig, stored: Mapping[int, Mapping[str, str]]) -> NodeSettings:
-    """Settings that are stored for all brokers are left out, because the backup has them in its metadata."""
-    own = live_settings(config, stored)
+def note_settings(config: NodeConfig, stored: Mapping[int, Mapping[str, str]], acting: Mapping[str, object] | None = None) -> NodeSettings:
+    """Settings that are stored for all brokers are left out, because the backup has them in its metadata.
+
+    `acting`: the settings of the running node, with the values of other nodes that keep more.
+    """
+    own = acting or live_settings(config, stored)
     common = LiveSettings(broker_settings({}), config.node_id)
     common.update({ALL_BROKERS: stored.get(ALL_BROKERS, {})})
     unusual = {name: format_value(cast(SettingValue, own[name])) or "" for name in _NOTED if own[name] != common[name]}

@@ -15,39 +15,39 @@ class PinReader:
     """Implements `ReadPins`: each kept backup pins its partitions from their log starts on. One per node; one call runs at a time.
 
     Without `backs_up`, nobody collects the backups, so their pins end by themselves. They count from the start of the node at the earliest,
-    which may have restored an old backup. `keep_ms` holds for backups of 0.3.0.
+    which may have restored an old backup. `keep_ms` holds for backups of 0.3.0. `passed_ms`: see `ClusterTime`.
     """
 
-    def __init__(self, backs_up: bool, keep_ms: int, wall_time_ms: Callable[[], int]) -> None:
-        self._backs_up = backs_up
-        self._keep_ms = keep_ms
-        self._wall_time_ms = wall_time_ms
-        self._started_ms = wall_time_ms()
+    def __init__(self, backs_up: bool, keep_ms: int, passed_ms: Callable[[], int]) -> None:
+        self.backs_up = backs_up
+        self.keep_ms = keep_ms
+        self._passed_ms = passed_ms
+        self._started_ms = passed_ms()
         self._starts: dict[Backup, dict[bytes, int]] = {}  # of the tiered partitions of the older backups that were read
 
     def read(self, bucket: Readable) -> Pinned:
         archive = Archive(bucket)
         backups = archive.backups()
         if not backups or self._have_expired(backups):
-            return Pinned({}, self._backs_up)
+            return Pinned({}, self.backs_up)
         try:
             newest = archive.manifest(backups[-1].number)
         except BackupError as error:
             raise BucketError(f"no tiered object is deleted, because {error}") from error
         # A partition that is not tiered yet may be so in the backup that is being uploaded.
-        offsets = {group: chain.log_start_offset for group, chain in newest.chains.items() if self._backs_up or chain.may_be_tiered}
+        offsets = {group: chain.log_start_offset for group, chain in newest.chains.items() if self.backs_up or chain.may_be_tiered}
         # Log starts only rise within a history. So among backups with the same tiered partitions, the oldest pins most.
         runs = groupby(backups[:-1], key=lambda one: (one.history, one.tiered))
         self._starts = dict(found for _, run in runs if (found := self._oldest_starts(archive, run)))
         for starts in self._starts.values():
             for group, start in starts.items():
                 offsets[group] = min(start, offsets.get(group, start))
-        return Pinned(offsets, self._backs_up, frozenset(one.history for one in backups))
+        return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups))
 
     def _have_expired(self, backups: Sequence[Backup]) -> bool:
         since_ms = max(backups[-1].time_ms, self._started_ms)
-        keep_ms = max(one.keep_ms or self._keep_ms for one in backups)
-        return not self._backs_up and self._wall_time_ms() >= since_ms + keep_ms
+        keep_ms = max(one.keep_ms or self.keep_ms for one in backups)
+        return not self.backs_up and self._passed_ms() >= since_ms + keep_ms
 
     def _oldest_starts(self, archive: Archive, backups: Iterable[Backup]) -> tuple[Backup, dict[bytes, int]] | None:
         """A backup that is damaged, or was collected just now, pins nothing."""

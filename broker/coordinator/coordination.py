@@ -49,7 +49,9 @@ class Coordination:
         wall_time_ms: WallTime,
         new_id: Callable[[], str] = _new_member_id,
         troubles: Troubles | None = None,
+        passed_ms: WallTime | None = None,
     ) -> None:
+        """`passed_ms`: the time by which offsets expire, if that is not `wall_time_ms`."""
         config = GroupConfig.parse(settings)
         self._observers: dict[str, _Observe] = {}
         self.internal_topics = internal_topics
@@ -57,7 +59,7 @@ class Coordination:
         memory = SizeLimit(MEMBERS_BYTES_MAX, lambda: sum(machine.members_bytes() for machine in self.groups.leading()), clock, refused)
         self.groups: Coordinators[GroupsMachine] = Coordinators(
             GROUPS_TOPIC,
-            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS),
+            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS, passed_ms),
             GroupsMachine.attach,
             image,
             clock,

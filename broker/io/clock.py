@@ -32,5 +32,5 @@ class LoopClock:
 
 
 def wall_time_ms() -> int:
-    """Wall-clock time, only for timestamps that clients see. Timeouts and leases use the monotonic clock."""
+    """Wall-clock time of this machine; a node corrects it (`ClusterTime`). Timeouts and leases use the monotonic clock."""
     return time_ns() // 1_000_000

@@ -61,6 +61,7 @@ def broker_record(broker: BrokerImage) -> r.BrokerRegistered:
         broker.feature_level,
         broker.started_ms,
         broker.listeners,
+        broker.settings,
     )
 
 
@@ -144,6 +145,7 @@ class ImageBuilder:
             record.feature_level,
             record.started_ms,
             record.listeners,
+            record.settings,
         )
         generations = self._writable("generations")
         generations[record.node_id] = max(record.generation, generations.get(record.node_id, 0))

@@ -34,6 +34,7 @@ class BrokerImage:
     feature_level: int = 0  # records up to this level are known to its version
     started_ms: int = 0  # wall-clock time; distinguishes two starts with the same incarnation. 0: unknown
     listeners: tuple[AdvertisedListener, ...] = ()  # the named ones; `host` and `port` are those of the first
+    settings: dict[str, str] | None = field(default=None, hash=False)  # what it has published of its configuration; None: unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +145,10 @@ class MetadataImage:
     tokens: Mapping[str, DelegationToken] = field(default_factory=dict, repr=False)  # by id; some may have expired
     mirrors: Mapping[str, Mirror] = field(default_factory=dict, repr=False)
     prefixes: Mapping[str, PrefixClaimed] = field(default_factory=dict, repr=False)  # by remote.url
+
+    def published(self) -> dict[int, Mapping[str, str]]:
+        """Return the settings that the brokers have published, by broker id."""
+        return {node_id: broker.settings for node_id, broker in self.brokers.items() if broker.settings is not None}
 
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         found = self.topics.get(topic)

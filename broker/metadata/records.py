@@ -43,7 +43,7 @@ class AdvertisedListener(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class BrokerRegistered(RecordBase, frozen=True, omit_defaults=True):
-    """Replaces all earlier data of the broker."""
+    """Replaces all earlier data of the broker. `settings`: see `broker.settings.published`; None if it, or the leader, was older than 0.5.0."""
 
     node_id: int
     host: str
@@ -57,6 +57,7 @@ class BrokerRegistered(RecordBase, frozen=True, omit_defaults=True):
     feature_level: int = 0
     started_ms: int = 0
     listeners: tuple[AdvertisedListener, ...] = ()
+    settings: dict[str, str] | None = None
 
 
 class BrokerUnregistered(RecordBase, frozen=True, omit_defaults=True):

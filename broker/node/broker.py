@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.transactions.service import TransactionService
-from broker.io.clock import wall_time_ms
+from broker.io.cluster_time import ClusterTime
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.controller import Controller
@@ -34,6 +34,7 @@ class ServingBroker:
     coordination: Coordination
     shares: ShareService
     settings: LiveSettings
+    time: ClusterTime
 
     @property
     def image(self) -> MetadataImage:
@@ -44,4 +45,4 @@ class ServingBroker:
         return self.settings.static
 
     def wall_time_ms(self) -> int:
-        return wall_time_ms()
+        return self.time.now_ms()

@@ -314,4 +314,5 @@ class Joining:
             feature_level=FEATURE_LEVEL,
             started_ms=self._started_ms,
             listeners=own_listeners(config),
+            settings=base.settings.published,
         )

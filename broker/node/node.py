@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol
 
 from broker.config import AdminConfig, NodeConfig
 from broker.io.environment import Environment, this_machine
 from broker.io.machine import descriptors_for_clients
+from broker.io.tasks import OneAtATime
 from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
 from broker.network.dispatcher import Dispatcher
@@ -89,6 +91,7 @@ class ClientSide:
             member.coordination,
             member.shares,
             settings,
+            base.time,
         )
         self.dispatcher = Dispatcher(base.stats)
         services = register_all(broker, self.dispatcher, budget=base.memory, sampler=base.sampler)
@@ -147,6 +150,7 @@ class Node:
         self._clients: ClientSide | None = None
         self._admin: AdminServer | None = None
         self._tasks: Housekeeping | None = None
+        self._reporting = OneAtATime(self.base.tasks.spawn)
 
     async def start(self) -> None:
         """Join the cluster and open the Kafka port. Errors are explained to the user by `cli.exits`."""
@@ -160,10 +164,11 @@ class Node:
         serve_remembered(base, self.health.neighbours)
         await check_not_older(base)
         found = await joining.find()
-        member = Member(base, joining.create_meta(found), self.health.usual_time_ms, self.health.short_of_disk)
+        member = Member(base, joining.create_meta(found), self.health.short_of_disk)
         self._take_part(joining, member)
         progress.stage = "catching_up"
         await joining.register(member)
+        await member.clocks.read()  # before this node takes its own clock for right
         member.serve()
         runner = TaskRunner(base, progress, member, self._task_notes, self.restart.set)
         replacement = Replacement(base, member.driver, self.health.disk)
@@ -176,7 +181,7 @@ class Node:
         self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs, starved=base.is_starved)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
-        base.tasks.spawn(joining.report_level(member))
+        self._reporting.maybe_start(partial(joining.report_level, member))
         self._clients = ClientSide(base, member)
         self.view.access.attach(self._clients.services, base.config)
         if self._on_listen is not None:
@@ -236,6 +241,8 @@ class Node:
             if old.brokers is not new.brokers:
                 joining.know_peers(member, new)
                 joining.check_standing(member, new)
+                if self._tasks is not None:  # a node may have returned to an older release
+                    self._reporting.maybe_start(partial(joining.report_level, member))
             member.on_image(old, new)
             if self._clients is not None:
                 self._clients.on_image(old, new)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
+from broker.io.cluster_time import UNKNOWN
 from broker.partition.cleaning.scope import dirty_ratio
 from broker.partition.observer import Observer
 from broker.partition.partition import Partition
@@ -77,7 +78,7 @@ class Retention:
     )
 
     def __init__(self, check_interval_ms: int, wall_time_ms: Callable[[], int]) -> None:
-        """`check_interval_ms`: log.retention.check.interval.ms."""
+        """`check_interval_ms`: log.retention.check.interval.ms. `wall_time_ms`: `ClusterTime.passed_ms`."""
         self._check_interval_ms = check_interval_ms
         self._wall_time_ms = wall_time_ms
         self._next_round_ms = self._next_check_ms = 0
@@ -161,9 +162,12 @@ class Retention:
         elif config.deletes:
             self._maybe_warn(partition)
             segments, grace = partition.shares.record_bytes(segments), Grace(self._check_interval_ms, partition.appended_ms)
-            found = expired(segments, start, end, config, self._wall_time_ms(), grace)
+            now_ms = self._wall_time_ms()
+            if now_ms == UNKNOWN:
+                self._next_check_ms = min(self._next_check_ms, self._next_round_ms)
+            found = expired(segments, start, end, config, now_ms, grace)
             if found is not None and self.queues is not None and (end := self.queues.allowed(partition, found.offset)) < found.offset:
-                found = expired(segments, start, end, config, self._wall_time_ms(), grace)
+                found = expired(segments, start, end, config, now_ms, grace)
         if found is not None:
             self._propose(partition, found)
 

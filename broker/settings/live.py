@@ -3,19 +3,23 @@
 Precedence: dynamic for this broker, dynamic for all brokers, configuration, inherited in a restore. Stored values that are invalid (written by
 another version) and read-only settings are ignored.
 `chronik.topic.undelete.ms` acts only if it is set for all brokers: every leader of `__meta` must delete data at the same time.
+Where nodes differ in a setting that deletes or protects data, the value that keeps more replaces that of this node (`sameness.KEEPING`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
+from typing import cast
 
 from broker.config import ListenerConfig, NodeConfig
-from broker.settings import StaticSettings, broker_settings
+from broker.settings import StaticSettings, broker_settings, in_unit_of_topics
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
 from broker.settings.endpoints import items
 from broker.settings.inherited import inherited_settings
 from broker.settings.kept import stored_value
+from broker.settings.published import DEFAULTS, KEY_DEFAULTS, read_published
+from broker.settings.sameness import KEEPING, OTHER_UNITS
 from chronik._base.address import join_address
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER
 
@@ -71,26 +75,39 @@ def security_protocol(listener: ListenerConfig, mechanisms: tuple[str, ...]) -> 
 
 
 class LiveSettings(Mapping[str, object]):
-    """Mapping from Kafka name to typed value. Only `update` changes it."""
+    """Mapping from name to typed value: all broker settings, and the keys that must be the same on all nodes. Only `update` changes it.
 
-    __slots__ = ("_now", "node_id", "static")
+    `published`: what this node publishes about its configuration. `nodes`: by broker id, the values that must be the same, as each broker would
+    have them alone; those of this node come first.
+    """
 
-    def __init__(self, static: StaticSettings, node_id: int) -> None:
+    __slots__ = ("_now", "node_id", "nodes", "published", "static")
+
+    def __init__(self, static: StaticSettings, node_id: int, published: Mapping[str, str] | None = None) -> None:
         self.static = static
         self.node_id = node_id
-        self._now: dict[str, object] = self._configured()
+        self.published = dict(published or {})
+        self.nodes: Mapping[int, Mapping[str, object]] = {}
+        self._now: dict[str, object] = {}
+        self.update({})
 
-    def _configured(self) -> dict[str, object]:
-        return {**self.static, KEEP_DELETED: BROKER_SETTINGS[KEEP_DELETED].default_value}
+    def update(self, dynamic: Mapping[int, Mapping[str, str]], published: Mapping[int, Mapping[str, str]] | None = None) -> set[str]:
+        """Apply the dynamic settings of a metadata image (by broker id, -1 = all brokers), and what its brokers have published.
 
-    def update(self, dynamic: Mapping[int, Mapping[str, str]]) -> set[str]:
-        """Apply the dynamic settings of a metadata image (by broker id, -1 = all brokers). Returns the names whose value changed."""
-        now = self._configured()
-        now.update(inherited_settings(dynamic, self.static.configured))
-        for broker in (ALL_BROKERS, self.node_id):
-            for name, text in dynamic.get(broker, {}).items():
-                if name != KEEP_DELETED or broker == ALL_BROKERS:
-                    now.update(_typed(name, text))
+        Returns the names whose value changed.
+        """
+        own = read_published(self.published)
+        keys = {name: own[name] for name in KEY_DEFAULTS}
+        now = _with_dynamic({**keys, **self.static}, self.static.configured, dynamic, self.node_id)
+        others = {node: texts for node, texts in (published or {}).items() if node != self.node_id}
+        self.nodes = {
+            node: _comparable(_with_dynamic(read_published(texts), texts.keys(), dynamic, node))
+            for node, texts in {self.node_id: self.published, **others}.items()
+        }
+        for name, rule in KEEPING.items():
+            values = [values[name] for values in self.nodes.values()]
+            if len(set(values)) > 1:
+                now[name] = rule.choose(values)
         changed = {name for name in now.keys() | self._now.keys() if now.get(name) != self._now.get(name)}
         self._now = now
         return changed
@@ -103,6 +120,27 @@ class LiveSettings(Mapping[str, object]):
 
     def __len__(self) -> int:
         return len(self._now)
+
+
+def _with_dynamic(static: Mapping[str, object], configured: Set[str], dynamic: Mapping[int, Mapping[str, str]], node_id: int) -> dict[str, object]:
+    """The settings of a broker whose configuration has `static`, of which it sets `configured`."""
+    values = {**static, KEEP_DELETED: BROKER_SETTINGS[KEEP_DELETED].default_value, **inherited_settings(dynamic, configured)}
+    for broker in (ALL_BROKERS, node_id):
+        for name, text in dynamic.get(broker, {}).items():
+            if name != KEEP_DELETED or broker == ALL_BROKERS:
+                values.update(_typed(name, text))
+    return values
+
+
+def _comparable(values: Mapping[str, object]) -> dict[str, object]:
+    """Those that must be the same, each in one unit."""
+    found = {name: values[name] for name in DEFAULTS}
+    for name, others in OTHER_UNITS.items():
+        given = next(one for one in (name, *others) if values[one] is not None)
+        found[name] = in_unit_of_topics(given, cast(SettingValue, values[given]))
+        for other in others:
+            del found[other]
+    return found
 
 
 def _typed(name: str, text: str) -> dict[str, SettingValue]:

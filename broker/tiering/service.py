@@ -58,6 +58,7 @@ class TierContext:
     node_id: int
     clock: Clock
     wall_time_ms: Callable[[], int]
+    passed_ms: Callable[[], int]  # see `ClusterTime`
     image: Callable[[], MetadataImage]
     partitions: Mapping[GroupId, Partition]
     links: Links
@@ -303,7 +304,7 @@ class Tiering:
             return
         offset, later = partition.local_start_offset, (context.clock.now_ms() + context.check_interval_ms, config)
         if config.tiered or not config.delete_on_disable:
-            offset = await leader.expired_offset(context.wall_time_ms()) if config.deletes else 0
+            offset = await leader.expired_offset(context.passed_ms()) if config.deletes else 0
         if offset <= partition.log_start_offset:
             leader.next_expiry = later
         elif partition.config is config and (offset := context.queues.allowed(partition, offset)) > partition.log_start_offset:

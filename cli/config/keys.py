@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import re
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import is_dataclass
 from typing import Any
 
 from broker import config
-from broker.config import WORKERS_MAX, Key, Kind, Value
+from broker.config import WORKERS_MAX, Key, Kind, Value, keys_of
 from broker.io.log_levels import parse_levels
 from chronik._values.address import read_address, split_list
 from chronik._values.duration import read_duration_ms
 from chronik._values.size import read_size
 from chronik._values.text import bare
 from cli.config.inputs import Inputs
-
-
-def _declared(owner: Any) -> dict[str, Key]:
-    prefix = f"{owner.SECTION}." if hasattr(owner, "SECTION") else ""
-    return {one.name: replace(key, name=key.name or prefix + one.name) for one in fields(owner) if (key := one.metadata.get("key"))}
 
 
 def _place(key: Key) -> tuple[int, str]:
@@ -30,7 +25,7 @@ _ORDER = ("", "kafka_tls", "oauth", "admin", "audit", "cluster", "cluster.raft",
 """These sections are printed first."""
 
 DECLARED: dict[object, dict[str, Key]] = {
-    one: _declared(one) for one in (Inputs, *vars(config).values()) if isinstance(one, type) and is_dataclass(one)
+    one: keys_of(one) for one in (Inputs, *vars(config).values()) if isinstance(one, type) and is_dataclass(one)
 }
 """The keys of each class, by the name of their field."""
 KEYS = {key.name: key for key in sorted((key for keys in DECLARED.values() for key in keys.values()), key=_place)}

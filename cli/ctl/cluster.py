@@ -67,6 +67,10 @@ def problem_lines(found: Mapping[str, Any]) -> list[str]:
     return [f"- {one['reason']}" + (f"\n  {one['action']}" if one.get("action") else "") for one in found["problems"]]
 
 
+def _notice_lines(found: Mapping[str, Any]) -> list[str]:
+    return [f"Notice: {one['reason']}" for one in found.get("notices", ())]
+
+
 def _code(found: Mapping[str, Any]) -> Exit:
     return Exit.OK if found["status"] == "healthy" else Exit.FAILED
 
@@ -74,7 +78,7 @@ def _code(found: Mapping[str, Any]) -> Exit:
 def health(session: Session, wait: WaitFlag = None) -> Answer:
     """Show health with reasons. Exit code 1 if it is not."""
     found = _health(session, wait)
-    return Answer(found, [found["status"], *problem_lines(found)], _code(found))
+    return Answer(found, [found["status"], *problem_lines(found), *_notice_lines(found)], _code(found))
 
 
 def status(session: Session, wait: WaitFlag = None) -> Answer:
@@ -106,6 +110,7 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         f"Cluster: {summary['cluster_id']}",
         f"Status: {found['status'].upper()}",
         *problem_lines(found),
+        *_notice_lines(found),
         f"Leader: node {leader['node_id']} (term {leader['term']})" if leader else "Leader: none",
         f"Nodes: {healthy}/{len(members)} healthy",
         f"Commit index: {cell(commit_index)}",

@@ -162,7 +162,7 @@ def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
 def _health(found: Mapping[str, Any]) -> Iterator[Finding]:
     if found["status"] == "healthy":
         yield Finding("health", OK, "the cluster is healthy", "")
-    for one in found.get("problems", ()):
+    for one in (*found.get("problems", ()), *found.get("notices", ())):
         yield Finding("health", PROBLEM if one["severity"] == "unhealthy" else WARNING, one["reason"], one["action"])
 
 

@@ -11,6 +11,7 @@ import pytest
 from broker.config import Kind
 from broker.mirror.status import PartitionStatus, State
 from broker.node.health import kafka_exporter, metrics, mirrors
+from broker.settings.sameness import KEEPING, OTHER_UNITS, SAME
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol.api_keys import APIS
 from cli.config.keys import KEYS
@@ -19,6 +20,7 @@ from tests.unit.node.status_stand_in import node, run  # noqa: F401
 
 DOCS = Path(__file__).parents[2] / "docs"
 MARKER = "<!-- The rest is written by `make generate`. -->\n"
+IN_OTHER_UNITS = {name for names in OTHER_UNITS.values() for name in names}
 
 
 @pytest.fixture
@@ -59,6 +61,14 @@ def test_the_page_of_keys_is_up_to_date(compare):
         meaning = key.doc + (f" Also {quoted(key.env)}." if key.env else "")
         sections.setdefault(f"`[{section}]`" if section else "Top level", []).append((f"`{name}`", shown(key, key.default), allowed(key), meaning))
     compare(DOCS / "reference" / "configuration-keys.md", ("key", "default", "values", "meaning"), sections)
+
+
+def test_the_page_of_differing_nodes_is_up_to_date(compare):
+    sections = {
+        "Settings that delete or protect data": [(f"`{name}`", rule.text) for name, rule in sorted(KEEPING.items())],
+        "Other keys and settings that must be the same": [(f"`{name}`", "the node's own") for name in sorted(SAME - IN_OTHER_UNITS)],
+    }
+    compare(DOCS / "reference" / "same-on-all-nodes.md", ("name", "while nodes differ, this value counts"), sections)
 
 
 def metric_rows(module, families):

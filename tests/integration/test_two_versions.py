@@ -111,11 +111,14 @@ def test_the_last_release_is_upgraded_under_load_while_both_versions_tier_and_ba
         assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {"0.4.0"}
         make_topic(cluster, "ticks")
         make_topic(cluster, "clicks", settings={**TIERED, "local.retention.bytes": "1", "segment.ms": "500"})
+        cluster.nodes[2].environment["CHRONIK_KAFKA__LOG_RETENTION_HOURS"] = "200"
         with Load(cluster) as load:
             tier_and_save()
             roll_forward_and_back(cluster, load, released, tier_and_save)
         assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {chronik.__version__}
         assert load.problems() == [] and cluster.surprises() == []
+        difference = "log.retention.ms differs: 604800000 on nodes 1, 3, but 720000000 on node 2; meanwhile 720000000 counts"
+        wait_until("all nodes to know each other's settings", lambda: all(difference in one.get("/health")[1] for one in cluster.nodes.values()))
         assert consume(cluster, "clicks", len(written)) == written
         wait_saved(cluster, archive)
         assert "problems: 0" in ctl(cluster, "remote verify")

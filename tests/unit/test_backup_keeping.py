@@ -343,6 +343,8 @@ def test_a_check_samples_the_checksums_in_turn(world):
 
 
 def test_a_clock_far_ahead_of_the_others_stops_the_collection():
-    check_clock(CLOCK_AHEAD_MS_MAX, 0)
+    check_clock(DAY_MS + CLOCK_AHEAD_MS_MAX, DAY_MS)
+    with pytest.raises(BackupError, match="not known"):
+        check_clock(DAY_MS, 0)
     with pytest.raises(BackupError, match="1440 minutes ahead"):
-        check_clock(86_400_000, 0)
+        check_clock(2 * DAY_MS, DAY_MS)

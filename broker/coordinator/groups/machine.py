@@ -92,6 +92,7 @@ class GroupsMachine:
         "_kinds",
         "_leadership",
         "_memory",
+        "_passed_ms",
         "_responses",
         "_settings",
         "_shard",
@@ -115,8 +116,9 @@ class GroupsMachine:
         image: Callable[[], MetadataImage] = MetadataImage,
         settings: Mapping[str, object] | None = None,
         kinds: Kinds | None = None,
+        passed_ms: Callable[[], int] | None = None,
     ) -> None:
-        """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`."""
+        """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`. `passed_ms`: see `Coordination`."""
         self._config = config
         self._settings = settings or {}
         self._clock = clock
@@ -124,6 +126,7 @@ class GroupsMachine:
         self._kinds = kinds or {}
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
+        self._passed_ms = passed_ms or wall_time_ms
         self._responses = PacedCalls(clock)
         self._warn_at_ms = 0
         self._shard: Shard | None = None
@@ -462,7 +465,7 @@ class GroupsMachine:
     def _expire_offsets(self) -> None:
         self._schedule_expiry()
         config = self._config.with_retention_of(self._settings)
-        self._for_all(lambda group_id: self._deleter.expire(group_id, self._wall_time_ms(), config))
+        self._for_all(lambda group_id: self._deleter.expire(group_id, self._passed_ms(), config))
 
     def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""

@@ -41,6 +41,7 @@ class NodeContext(NamedTuple):
     image: Callable[[], MetadataImage]
     leaders: LeaderTable
     troubles: Troubles | None = None
+    passed_ms: Callable[[], int] | None = None
 
 
 class TransactionCalls:
@@ -60,7 +61,7 @@ class TransactionCalls:
         self._controller = controller
         self._tasks = tasks
         sender = SenderParts(node.clock, node.leaders, node.image, self.send, self._topic_exists, node.troubles)
-        parts = ServiceParts(node.node_id, sender, node.wall_time_ms, node.settings, self._allocate)
+        parts = ServiceParts(node.node_id, sender, node.wall_time_ms, node.settings, self._allocate, node.passed_ms)
         self.service = TransactionService(parts, MarkerReceiver(node.clock, find))
         self.service.set_incarnation(incarnation)
         for method in (METHOD_MARKERS, METHOD_VERIFY):

@@ -116,10 +116,9 @@ class Leader:
                 log.info("%.200s: aborting the transaction of producer %d epoch %d: it exceeded transaction.timeout.ms", name, *opened.producer)
                 yield self.machine.transactions[name]
 
-    def expire(self, expiration_ms: int) -> None:
-        """Delete transactional ids that were unused for `expiration_ms` (transactional.id.expiration.ms)."""
+    def expire(self, idle_since_ms: int) -> None:
+        """Delete transactional ids that were unused since this wall-clock time (transactional.id.expiration.ms)."""
         machine = self.machine
-        idle_since_ms = self._wall_time_ms() - expiration_ms
         idle = [t.transactional_id for t in machine.transactions.values() if t.state in IDLE and t.updated_ms < idle_since_ms]
         self._expire_next(idle, idle_since_ms)
 

@@ -46,6 +46,7 @@ class ServiceParts(NamedTuple):
     wall_time_ms: Callable[[], int]
     settings: Mapping[str, object]
     allocate: Callable[[Callable[[int | None], None]], None]
+    passed_ms: Callable[[], int] | None = None  # the time by which ids expire, if that is not `wall_time_ms`
 
 
 class TransactionService:
@@ -106,8 +107,9 @@ class TransactionService:
         leaders = self._leading_here()
         run_steps(self._abort_all(leaders), self._clock.call_soon)
         if self._ticks % EXPIRY_TICKS == 0:
+            passed_ms = self._parts.passed_ms or self._parts.wall_time_ms
             for leader in leaders:
-                leader.expire(expiration_ms)
+                leader.expire(passed_ms() - expiration_ms)
         if self._ticks % ROOM_TICKS == 0:
             run_steps(self._make_room(leaders), self._clock.call_soon)
 

@@ -330,13 +330,16 @@ async def report_level(clock: Clock, machine: MetadataMachine, controller: Contr
     """Register again with each new leader of `__meta`, until the cluster uses the feature level of this version.
 
     A leader with an older version ignores the level. A newer one lacks it if its image comes from a snapshot of an older version.
-    Such a snapshot lacks the listeners, too. So a broker that has some also registers again whenever another one was upgraded.
+    Such a snapshot lacks the listeners and settings, too. So a broker also registers again whenever another one was upgraded.
     """
 
     def older() -> set[int]:
-        return {one.node_id for one in machine.image.brokers.values() if registration.listeners and one.feature_level < registration.feature_level}
+        if registration.settings is None:
+            return set()
+        return {one.node_id for one in machine.image.brokers.values() if one.settings is None or one.feature_level < registration.feature_level}
 
-    reported = machine.term, older()
+    lacks_own = registration.node_id in older()  # an older leader has ignored them, and may have been replaced since
+    reported = -1 if lacks_own else machine.term, older()
     while machine.image.feature_level < registration.feature_level or reported[1]:
         await sleep(clock, LEVEL_CHECK_MS)
         state, known = (machine.term, older()), machine.image.brokers.get(registration.node_id)

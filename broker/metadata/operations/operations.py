@@ -84,6 +84,7 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
     damaged_meta: int = -1
     started_ms: int = 0
     listeners: tuple[r.AdvertisedListener, ...] = ()
+    settings: dict[str, str] | None = None
 
     def execute(self, draft: Draft) -> OperationResult:
         self._check_fields(draft.image.cluster_id)
@@ -107,8 +108,9 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
             self.feature_level,
             self.started_ms,
             self.listeners,
+            self.settings,
         )
-        if broker != known or self.listeners:  # other nodes may lack them: see `report_level`
+        if broker != known or self.listeners or self.settings is not None:  # other nodes may lack them: see `report_level`
             draft.add(broker_record(broker))
         if max(generation, draft.image.replica_generations.get((META_GROUP, self.node_id), 0)) <= self.damaged_meta:
             draft.add(r.ReplicaGeneration(self.node_id, self.damaged_meta + 1, META_GROUP))

@@ -49,7 +49,7 @@ class DeletedTopics:
 
     def listed(self) -> Sequence[Json]:
         """The topics that can be restored, those that were deleted first at the top."""
-        keep_ms, now_ms = int_setting(self._base.settings, KEEP_DELETED), self._health.usual_time_ms()
+        keep_ms, now_ms = int_setting(self._base.settings, KEEP_DELETED), self._base.wall_time_ms()
         return [
             {
                 "topic": one.topic.name,
@@ -86,7 +86,7 @@ class DeletedTopics:
         if not trash or self._emptying.is_running() or now_ms < self._next_ms or not self._base.machine.serving:
             return
         self._next_ms = now_ms + CHECK_EVERY_MS
-        oldest_ms = self._health.usual_time_ms() - int_setting(self._base.settings, KEEP_DELETED)
+        oldest_ms = self._base.time.passed_ms() - int_setting(self._base.settings, KEEP_DELETED)
         ended = tuple(topic_id for topic_id, one in trash.items() if one.deleted_ms <= oldest_ms)
         if not ended and now_ms >= self._next_early_ms and (early := self._on_short_disk(trash)) is not None:
             ended, self._next_early_ms = (early.topic_id,), now_ms + SPACE_SHOWN_MS

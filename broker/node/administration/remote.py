@@ -48,7 +48,7 @@ class RemoteRequests:
         image = self._base.image()
         answers = [one for one in await asyncio.gather(*map(self._ask, image.brokers)) if one]
         led = {group for one in answers for group in one["led"]}
-        off = None if self._base.config.remote.backup_interval_ms else {"interval_ms": 0, "age_ms": None, "size_bytes": 0, "problem": ""}
+        off = None if self._base.remote.backup_interval_ms else {"interval_ms": 0, "age_ms": None, "size_bytes": 0, "problem": ""}
         return {
             "url": self._base.config.remote.url,
             "backup": next((one["backup"] for one in answers if one["backup"]), off),
@@ -107,7 +107,7 @@ class RemoteRequests:
         with suppress(OSError):
             if member.backups is not None:
                 faults |= msgspec.msgpack.decode(await self._ask_controller(member, METHOD_FAULTS, b"", ANSWER_MS), type=dict[int, str])
-        config = self._base.config.remote
+        config = self._base.remote
         image = self._base.image()
         history = history_checksum(history_of(image, store.url))
         rows = [

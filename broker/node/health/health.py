@@ -11,6 +11,7 @@ from broker.io import audit
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health.certificate_watch import CertificateWatch
+from broker.node.health.differences import Differences
 from broker.node.health.disk_forecast import DiskForecast
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.mirrors import mirror_problems
@@ -68,6 +69,7 @@ class Health:
         self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.store.disks, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
+        self._differences = Differences(base.settings)
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port
         self._own_check = OwnCheck(check, base.node_id, base.tasks.spawn)
@@ -75,9 +77,7 @@ class Health:
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
         self.replacement: Replacement | None = None  # while the node serves
-        self.neighbours = Neighbours(
-            base.links, base.tasks, base.clock, base.wall_time_ms, self.alive, self.report, base.config.network.report_interval_ms
-        )
+        self.neighbours = Neighbours(base.links, base.tasks, base.clock, base.time, self.alive, self.report, base.config.network.report_interval_ms)
 
     def run(self, now_ms: int) -> None:
         """Watch the disk and the other nodes, and log problems. Called about twice a second."""
@@ -135,7 +135,7 @@ class Health:
         problems = tuple(self.own_problems())
         return NodeReport(
             VERSION,
-            base.wall_time_ms(),
+            base.time.own_ms(),
             self.disk.free_bytes,
             problems,
             self._own_followers(),
@@ -146,11 +146,6 @@ class Health:
             bound_kafka_port=base.config.kafka_port,
             restores=self._own_restores(),
         )
-
-    def usual_time_ms(self) -> int:
-        """The wall-clock time of the nodes that respond: their median, so that one wrong clock cannot end the time of deleted topics."""
-        ahead_ms = sorted([0, *(received.clock_ahead_ms for received in self.neighbours.reports().values())])
-        return self._base.wall_time_ms() + ahead_ms[(len(ahead_ms) - 1) // 2]
 
     def task_notes(self) -> Mapping[int, str]:
         """What the running tasks are doing, by task id, from the leader of `__meta`, which carries them out."""
@@ -181,6 +176,10 @@ class Health:
         """All problems; those that keep this node from serving come first."""
         found = self.own_problems() + self._cluster_problems()
         return sorted(found, key=lambda problem: problem.severity != UNHEALTHY)
+
+    def notices(self) -> list[Problem]:
+        """What operators should know, although it does not change the status."""
+        return self._differences.notices(self._base.clock.now_ms())
 
     def short_of_disk(self) -> set[int]:
         """The brokers whose disks are full or nearly full."""
@@ -230,7 +229,7 @@ class Health:
         if self.replacement is not None:
             found += self.replacement.problems
         found += trouble_problems(base.troubles, node) + self._forecast.problems(node) + self._own_check.problems()
-        return found + self._certificates.problems(base.wall_time_ms()) + self._stall()
+        return found + self._certificates.problems(base.time.own_ms()) + self._stall()
 
     def _stall(self) -> list[Problem]:
         pause_ms, at_ms = self._base.watchdog.longest_pause.get()
@@ -259,6 +258,7 @@ class Health:
                 Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run kraft-ctl task cancel {task.task_id}", task.node_id)
             )
         found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
+        found += self._differences.problems(base.clock.now_ms())
         return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()
 
     def _partition_problems(self) -> list[Problem]:
@@ -294,6 +294,6 @@ class Health:
             ahead_ms = received.clock_ahead_ms
             if abs(ahead_ms) > CLOCK_SKEW_MS + received.round_trip_ms:
                 where = f"{abs(ahead_ms) / 1000:.1f} s {'ahead of' if ahead_ms > 0 else 'behind'} that of node {self._base.node_id}"
-                action = "synchronise the clocks (NTP); timestamps of records and retention depend on them"
+                action = "synchronise the clocks (NTP); meanwhile the clocks of the majority count, but certificates and tokens may be refused"
                 found.append(Problem("clock_skew", DEGRADED, f"the clock of node {node} is {where}", action, node))
         return found

@@ -1,6 +1,6 @@
 """Watches the other nodes, for health checks: which ones do not respond, since when and why, and what each reports about itself.
 
-Only for reports: elections and leases have their own rules in `raft`. Loop thread only.
+Only for reports, and for `ClusterTime`: elections and leases have their own rules in `raft`. Loop thread only.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from broker.io.cluster_time import ClusterTime
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.node.health.problems import Problem
@@ -82,7 +83,7 @@ class Neighbours:
         links: Links,
         tasks: Tasks,
         clock: Clock,
-        wall_time_ms: Callable[[], int],
+        time: ClusterTime,
         alive: Callable[[], frozenset[int]],
         own: Callable[[], NodeReport],
         every_ms: int,
@@ -91,7 +92,7 @@ class Neighbours:
         self._links = links
         self._tasks = tasks
         self._clock = clock
-        self._wall_time_ms = wall_time_ms
+        self._time = time
         self._alive = alive
         self._own = own
         self._seen_ms: dict[int, int] = {}
@@ -118,7 +119,7 @@ class Neighbours:
 
     def run(self, now_ms: int, leader: int = -1) -> None:
         """Called about twice a second. A node counts as absent when it is missing in two calls in a row. `leader`: that of `__meta`."""
-        alive, wall_ms, known = self._alive(), self._wall_time_ms(), self._links.peers
+        alive, wall_ms, known = self._alive(), self._time.now_ms(), self._links.peers
         missed: dict[int, Absence] = {}
         for node, address in known.items():
             if node in alive:
@@ -150,7 +151,8 @@ class Neighbours:
         except (OSError, msgspec.MsgspecError):
             return  # it is stopping, or has another version; its last report expires
         now_ms = self._clock.now_ms()
-        ahead_ms = report.wall_ms - (self._wall_time_ms() - (now_ms - sent_ms) // 2)
+        ahead_ms = report.wall_ms - (self._time.own_ms() - (now_ms - sent_ms) // 2)
+        self._time.note(node, report.wall_ms, sent_ms)
         self._received[node] = Received(report, now_ms, now_ms - sent_ms, ahead_ms)
 
     async def _ask_why(self, node: int, address: str) -> None:

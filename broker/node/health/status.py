@@ -81,6 +81,8 @@ class NodeView:
         if problems:
             body["reasons"] = [problem.reason for problem in problems]
             body["problems"] = [msgspec.structs.asdict(problem) for problem in problems]
+        if notices := self._health.notices():
+            body["notices"] = [msgspec.structs.asdict(notice) for notice in notices]
         return (503 if status == UNHEALTHY else 200), body
 
     def ready(self, exclude: Sequence[str] = ()) -> tuple[int, Json]:

@@ -50,7 +50,7 @@ class BackupCare:
             last = self.rounds.own_last()
         except BackupError:
             return  # the lease has ended just now
-        if last is None or last.keep_ms != self._base.config.remote.backup_keep_ms:
+        if last is None or last.keep_ms != self._base.remote.backup_keep_ms:
             return  # all backups stay until one was made with this cluster's history and setting
         if last.number != self._collected and now_ms >= self._collect_ms:
             self._jobs.maybe_start(lambda: self._collect(last), key="collect")
@@ -69,7 +69,7 @@ class BackupCare:
 
     async def _collect(self, last: Manifest) -> None:
         try:
-            check_clock(last.time_ms, self._base.machine.policy.wall_time_ms())
+            check_clock(last.time_ms, self._base.time.passed_ms())
             await self._collector.collect(last)
         except (BackupError, BucketError) as error:
             self._collect_ms = self._base.clock.now_ms() + self._limits.probe_ms

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import cast
 
@@ -71,12 +72,10 @@ class Backups:
         alive: Callable[[], Collection[int]],
     ) -> None:
         self._base, self._controls = base, controls
-        self._interval_ms = base.config.remote.backup_interval_ms
         self._source = Source(partitions, transactions, remote.saving_store, remote.pins, base.clock, base.random_id)
         store = remote.backup_store
-        keep_ms = base.config.remote.backup_keep_ms
         self._context = RoundContext(
-            store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id, self._node_settings, keep_ms
+            store, self._image, lambda: {base.node_id, *alive()}, self._call, base.wall_time_ms, base.random_id, self._node_settings
         )
         self._remote = remote
         self._care: BackupCare | None = None
@@ -93,14 +92,21 @@ class Backups:
     def _rounds(self) -> Rounds | None:
         return self._care.rounds if self._care is not None else None
 
+    @property
+    def _interval_ms(self) -> int:
+        return self._base.remote.backup_interval_ms
+
     def run(self, now_ms: int) -> None:
         """Called about twice a second."""
         base = self._base
-        if self._care is not None and (not base.machine.serving or self._term != base.machine.term):
+        is_in_charge = base.machine.serving and self._interval_ms > 0
+        is_unchanged = self._term == base.machine.term and self._context.keep_ms == base.remote.backup_keep_ms
+        if self._care is not None and not (is_in_charge and is_unchanged):
             self._resign(self._care)
-        if not base.machine.serving:
+        if not is_in_charge:
             return
         if self._care is None:
+            self._context = replace(self._context, keep_ms=base.remote.backup_keep_ms)
             self._care = BackupCare(base, self._remote, Rounds(self._context), self._in_use)
             self._term = base.machine.term
             self._since_ms = now_ms
@@ -129,6 +135,7 @@ class Backups:
         rounds = care.rounds
         needs_repair = bool(rounds.unusable) and not rounds.stale and not self._failure
         is_urgent = (needs_repair or bool(self._requests)) and now_ms >= self._ended_ms + AGAIN_MS
+        self._next_ms = min(self._next_ms, now_ms + self._interval_ms)  # another node may have brought a shorter interval
         if (now_ms >= self._next_ms or is_urgent) and self._saving.maybe_start(partial(self._save, care)):
             self._next_ms = now_ms + self._interval_ms
 
@@ -225,7 +232,7 @@ class Backups:
         return backups_in_use(self._base.image())
 
     def _node_settings(self, image: MetadataImage) -> NodeSettings:
-        return note_settings(self._base.config, image.broker_configs)
+        return note_settings(self._base.config, image.broker_configs, self._base.settings)
 
     async def _call(self, broker: int, payload: bytes, timeout_ms: int) -> bytes:
         if broker == self._base.node_id:

@@ -8,6 +8,7 @@ from functools import partial
 from crc32c import crc32c
 
 from broker.config import NodeConfig
+from broker.io.cluster_time import ClusterTime
 from broker.io.environment import Environment
 from broker.io.failure import Failure
 from broker.io.links import Links
@@ -27,6 +28,8 @@ from broker.network.stats import NetworkStats
 from broker.partition.schemas import SchemaChecks
 from broker.settings import int_setting
 from broker.settings.live import LiveSettings, static_settings
+from broker.settings.published import publish
+from broker.settings.sameness import BACKUP_INTERVAL, BACKUP_KEEP
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.records.reader import newest_timestamp
 from wal.disks import beside_segments
@@ -51,8 +54,12 @@ class NodeBase:
         self.config = config
         self.troubles = Troubles()
         self.node_id = config.node_id
-        self.settings = LiveSettings(static_settings(config), config.node_id)
-        self.clock, self.wall_time_ms = environment.clock, environment.wall_time_ms
+        static = static_settings(config)
+        self.settings = LiveSettings(static, config.node_id, publish(config, static))
+        self.remote = config.remote  # with the times of backups that count; see `follow`
+        self.clock = environment.clock
+        self.time = ClusterTime(config.node_id, environment.wall_time_ms, self.clock.now_ms)
+        self.wall_time_ms = self.time.now_ms
         self.started_ms = self.clock.now_ms()
         self.files = environment.files
         self.directory = str(config.data_dir)
@@ -95,6 +102,15 @@ class NodeBase:
 
     def image(self) -> MetadataImage:
         return self.machine.image
+
+    def follow(self, image: MetadataImage) -> bool:
+        """Apply the brokers of an image, and their settings. Returns whether a setting of this node has changed."""
+        self.time.set_brokers(image.brokers)
+        changed = self.settings.update(image.broker_configs, image.published())
+        if self.remote.url:
+            interval_ms = number(self.settings, BACKUP_INTERVAL, 0)
+            self.remote = replace(self.remote, backup_interval_ms=interval_ms, backup_keep_ms=number(self.settings, BACKUP_KEEP, 0))
+        return bool(changed)
 
     def random_id(self) -> bytes:
         return self.random.randbytes(16)

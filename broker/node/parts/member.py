@@ -24,6 +24,7 @@ from broker.mirror.context import MirrorContext
 from broker.mirror.service import Mirrors
 from broker.node.parts.backups import Backups
 from broker.node.parts.base import NodeBase
+from broker.node.parts.clock_reader import ClockReader
 from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
 from broker.node.parts.remote import Remote
@@ -83,8 +84,8 @@ from wal.snapshot import SnapshotStore
 class Member:
     """Created when `__meta` is on disk. The constructor opens all recovered groups; `serve` starts the periodic work."""
 
-    def __init__(self, base: NodeBase, identity: Identity, usual_time_ms: Callable[[], int], short_of_disk: Callable[[], Collection[int]]) -> None:
-        """`usual_time_ms`, `short_of_disk`: see `Health`."""
+    def __init__(self, base: NodeBase, identity: Identity, short_of_disk: Callable[[], Collection[int]]) -> None:
+        """`short_of_disk`: see `Health`."""
         self._base = base
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
@@ -93,11 +94,12 @@ class Member:
         self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
         self.driver.catching_up.report_memory = base.memory.account("followers").set
         base.failure.stop_first(self.driver.stop)
-        base.machine.policy = _policy(base, self.driver, usual_time_ms)
+        base.machine.policy = _policy(base, self.driver)
+        self.clocks = ClockReader(base.time, clock, base.links, base.tasks, lambda: alive_nodes(self.driver))
 
         self.remote = Remote(base)
         self.transactions, self.coordination = self._coordinators(base)
-        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.wall_time_ms)
+        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.time.passed_ms)
         self._large_batches = LargeBatches(base.controller, base.image, base.tasks)
         self._tier_settings = TierSettings(config.remote.url)
         context = self._partition_context(base)
@@ -135,14 +137,14 @@ class Member:
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
         self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
         self.cleaning = Cleaning(
-            clock, base.wall_time_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles, self._kept_from
+            clock, base.time.passed_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles, self._kept_from
         )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
         self.retention.queues = self.shares.keeper
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
-        self.backups = self._backups(base) if config.remote.backup_interval_ms else None
+        self._backups = self._make_backups(base) if config.remote.url else None
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
         self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
@@ -151,10 +153,13 @@ class Member:
         self._serve_calls(base.links)
 
     def _coordinators(self, base: NodeBase) -> tuple[TransactionCalls, Coordination]:
-        surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles)
+        passed_ms = base.time.passed_ms
+        surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles, passed_ms)
         transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
         internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(base.config.seeds))
-        coordination = Coordination(internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles)
+        coordination = Coordination(
+            internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles, passed_ms=passed_ms
+        )
         coordination.add(TRANSACTIONS_TOPIC, transactions.observe)
         coordination.groups.fit_to_budget(base.memory, "group requests")
         transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
@@ -190,10 +195,17 @@ class Member:
     def _periodic_work(self) -> Housekeeping:
         """The essential jobs change replicas or the members of partitions."""
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
-        optional: list[Job] = [self.copying.run, self._unreachable.run, self._producer_sweep.run, self._full_disk.run, self._throttling.run]
+        optional: list[Job] = [
+            self.clocks.run,
+            self.copying.run,
+            self._unreachable.run,
+            self._producer_sweep.run,
+            self._full_disk.run,
+            self._throttling.run,
+        ]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
         optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self._tier, self.remote.prefix.run, self.restores.run]
-        optional += [self.backups.run] if self.backups is not None else []
+        optional += [self._backups.run] if self._backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 
     def _serve_calls(self, links: Links) -> None:
@@ -248,6 +260,7 @@ class Member:
             node_id=base.node_id,
             clock=base.clock,
             wall_time_ms=base.wall_time_ms,
+            passed_ms=base.time.passed_ms,
             image=base.image,
             partitions=self.replicas.by_id,
             links=base.links,
@@ -265,7 +278,12 @@ class Member:
     def _controls(self) -> bool:
         return self.meta_group.serving and self.meta_group.lease_valid()
 
-    def _backups(self, base: NodeBase) -> Backups:
+    @property
+    def backups(self) -> Backups | None:
+        """None unless this node has a bucket, and any node has remote.backup_interval."""
+        return self._backups if self._base.remote.backup_interval_ms else None
+
+    def _make_backups(self, base: NodeBase) -> Backups:
         return Backups(base, self.replicas.by_id, self.transactions.service, self.remote, self._controls, lambda: alive_nodes(self.driver))
 
     async def inspect_remote(self, _sender: int, payload: bytes) -> bytes:
@@ -308,9 +326,11 @@ class Member:
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Apply a new metadata image."""
-        if old.broker_configs is not new.broker_configs and self._base.settings.update(new.broker_configs):
+        brokers_changed = old.broker_configs is not new.broker_configs or old.brokers is not new.brokers
+        if brokers_changed and self._base.follow(new):
+            self.remote.configure(self._base.remote)
             self.replicas.configure_all(new)  # settings of brokers are the defaults of topics
-            self._base.machine.policy = _policy(self._base, self.driver, self._base.machine.policy.wall_time_ms)
+            self._base.machine.policy = _policy(self._base, self.driver)
         self.replicas.on_image(old, new)
         if old.broker_configs is not new.broker_configs or old.topics is not new.topics or old.tasks is not new.tasks:
             self._throttling.check_all(self._base.clock.now_ms())
@@ -387,7 +407,7 @@ class Member:
             yield from self.leadership.reconcile(now_ms)
 
 
-def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) -> ControllerPolicy:
+def _policy(base: NodeBase, driver: Driver) -> ControllerPolicy:
     def leader_epoch(group: GroupId) -> int:
         return max(base.leaders.leader_of(group)[1], driver.groups[group].term if group in driver.groups else 0)
 
@@ -398,7 +418,7 @@ def _policy(base: NodeBase, driver: Driver, usual_time_ms: Callable[[], int]) ->
         available=lambda: alive_nodes(driver),
         broker_settings=lambda: base.settings,
         keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),
-        wall_time_ms=usual_time_ms,
+        wall_time_ms=base.wall_time_ms,
         has_issuer=base.config.issuer is not None,
     )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from broker.backup.archive import history_checksum
 from broker.backup.pinning import PinReader
 from broker.backup.rounds import history_of
+from broker.config import RemoteConfig
 from broker.node.parts.base import NodeBase
 from broker.node.parts.prefix import Prefix
 from broker.remote.pins import Pins
@@ -23,14 +24,15 @@ class Remote:
         self.tier_store = Store(requests, self.prefix.ownership)
         self.backup_store = Store(requests, self.prefix.ownership)
         self.saving_store = Store(requests, self.prefix.deputy)
-        self.pins = _pins(base, self.backup_store)
+        self._reader = PinReader(False, 0, base.time.passed_ms)
+        read = self._reader.read if base.remote.url else None
+        self.pins = Pins(self.backup_store, base.clock, read, history=lambda: history_checksum(history_of(base.image(), self.backup_store.url)))
+        self.configure(base.remote)
 
-
-def _pins(base: NodeBase, store: Store) -> Pins:
-    config = base.config.remote
-    if not config.url:
-        return Pins(store, base.clock)
-    backs_up = config.backup_interval_ms > 0
-    reader = PinReader(backs_up, config.backup_keep_ms, base.wall_time_ms)
-    grace_ms = min(store.limits.pins_grace_ms, config.backup_keep_ms) + config.backup_interval_ms if backs_up else 0
-    return Pins(store, base.clock, reader.read, grace_ms, lambda: history_checksum(history_of(base.image(), store.url)))
+    def configure(self, config: RemoteConfig) -> None:
+        """Apply the times of backups that count now."""
+        backs_up = config.backup_interval_ms > 0
+        self._reader.backs_up = backs_up
+        self._reader.keep_ms = config.backup_keep_ms
+        grace_ms = min(self.backup_store.limits.pins_grace_ms, config.backup_keep_ms) + config.backup_interval_ms
+        self.pins.grace_ms = grace_ms if backs_up else 0

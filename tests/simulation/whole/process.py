@@ -102,6 +102,8 @@ class Process:
         self.random = Random(f"{cluster.seed}/{node}")
         self.settings = TINY
         self.budget_bytes = 256 << 20
+        self.time_shift_ms = 0  # time that has passed without being simulated
+        self.clock_ahead_ms = 0  # the error of its wall clock
         self.configure: Callable[[NodeConfig], NodeConfig] = lambda config: config
         self.buckets = BucketAccess()  # unused without a remote.url
         self.files = SimFileSystem(Random(self.random.getrandbits(32)))
@@ -174,7 +176,7 @@ class Process:
         environment = Environment(
             clock.loop,
             clock,
-            lambda: WALL_MS + cluster.scheduler.now_us // 1000,
+            lambda: WALL_MS + cluster.scheduler.now_us // 1000 + self.time_shift_ms + self.clock_ahead_ms,
             Random(self.random.getrandbits(64)),
             self.files,
             open_disk,

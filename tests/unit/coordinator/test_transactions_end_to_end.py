@@ -331,7 +331,7 @@ def test_all_idle_transactional_ids_expire_in_one_round(monkeypatch: pytest.Monk
     world.clock.advance(2_000)
     (machine,) = service.coordinators.leading()
     assert len(machine.transactions) == 10
-    service._leader_of(machine).expire(1_000)
+    service._leader_of(machine).expire(world.clock.now_ms() - 1_000)
     world.clock.advance(1_000)
     assert not machine.transactions
 
@@ -345,7 +345,7 @@ def test_idle_transactional_id_expires() -> None:
     one = world.replicated[TRANSACTIONS_TOPIC, 0]
     (machine,) = world.services[one.leader].coordinators.leading()
     assert "tx" in machine.transactions
-    world.services[one.leader]._leader_of(machine).expire(1_000)
+    world.services[one.leader]._leader_of(machine).expire(world.clock.now_ms() - 1_000)
     world.clock.advance(1_000)
     assert "tx" not in machine.transactions
     world.check()

@@ -402,6 +402,30 @@ async def test_the_feature_level_is_reported_to_each_leader_until_the_cluster_us
     assert task.done() and reports == [1, 1, 2, 3]
 
 
+async def test_settings_are_published_again_for_a_node_that_was_upgraded() -> None:
+    """Its image may come from a snapshot of the older version, which has no settings."""
+    replica, clock = Replica(), ManualClock(0)
+    replica.lead()
+    own = RegisterBroker(1, "h", 9092, "h:9093", "d", settings={"log.retention.ms": "-1"})
+    other = RegisterBroker(2, "g", 9092, "g:9093", "e")
+    replica.run(msgspec.structs.replace(own, settings=None))  # as an older leader stores it
+    replica.run(other)
+    known: list[int] = []
+
+    class Controller:
+        async def register_broker(self, registration: RegisterBroker) -> int:
+            before = replica.machine.image.brokers
+            replica.run(registration)
+            assert replica.machine.image.brokers is not before, "a record is written although the leader knows it all"
+            known.append(len(replica.machine.image.published()))
+            replica.run(msgspec.structs.replace(other, settings={}))
+            return 0
+
+    await clock.until(asyncio.ensure_future(report_level(clock, replica.machine, Controller(), own)))  # type: ignore[arg-type]
+    assert known == [1, 2]
+    assert replica.machine.image.published() == {1: own.settings, 2: {}}
+
+
 async def pass_time(network: Network, span_ms: int) -> None:
     await finish(network, sleep(network.clock, span_ms))
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import single_node
+from broker.io.cluster_time import ClusterTime
 from broker.memory import MemoryBudget
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.network.phases import Sampler
@@ -19,6 +20,8 @@ from broker.node.parts.progress import Progress
 from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs
+from broker.settings import broker_settings
+from broker.settings.live import LiveSettings
 from broker.shares.jobs import Jobs
 from raft.api import ReplicaStatus
 from raft.core.core import Role
@@ -73,7 +76,7 @@ def node(tmp_path):
     base = SimpleNamespace(
         node_id=1,
         config=single_node(tmp_path),
-        settings={"replica.lag.time.max.ms": 1000},
+        settings=LiveSettings(broker_settings({"replica.lag.time.max.ms": "1000"}), 1),
         image=lambda: node.image,
         leaders=Leaders(),
         links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}, saved_bytes=lambda: 4096),
@@ -82,6 +85,7 @@ def node(tmp_path):
         tasks=SimpleNamespace(spawn=None),
         slowest_flush=SimpleNamespace(get=lambda: node.flush),
         wall_time_ms=lambda: 1_800_000_000_000,
+        time=ClusterTime(1, lambda: 1_800_000_000_000, lambda: 50_000),
         store=store,
         stats=stats,
         troubles=stats.troubles,

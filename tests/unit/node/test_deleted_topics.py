@@ -41,10 +41,12 @@ class Node:
             machine=SimpleNamespace(serving=True),
             controller=SimpleNamespace(submit=self.submit),
             leaders=self.leaders,
+            wall_time_ms=lambda: self.now_ms,
+            time=SimpleNamespace(passed_ms=lambda: self.now_ms),
             settings={KEEP_DELETED: KEEP_MS},
             tasks=SimpleNamespace(spawn=lambda work: asyncio.get_running_loop().create_task(work)),
         )
-        health: Any = SimpleNamespace(problems=lambda: self.problems, usual_time_ms=lambda: self.now_ms)
+        health: Any = SimpleNamespace(problems=lambda: self.problems)
         health.short_of_disk = partial(Health.short_of_disk, health)
         self.topics = DeletedTopics(base, health)
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from broker.io.cluster_time import ClusterTime
 from broker.node.health.neighbours import Neighbours, NodeReport
 
 
@@ -39,7 +40,9 @@ def world() -> Any:
     clock: Any = SimpleNamespace(now_ms=lambda: world.now)
     tasks: Any = SimpleNamespace(spawn=spawn)
     links: Any = Links()
-    world.neighbours = Neighbours(links, tasks, clock, lambda: world.now, lambda: frozenset(world.alive), lambda: NodeReport("", 0, 0), 2_000)
+    world.neighbours = Neighbours(
+        links, tasks, clock, ClusterTime(1, lambda: world.now, clock.now_ms), lambda: frozenset(world.alive), lambda: NodeReport("", 0, 0), 2_000
+    )
     world.links = links
     return world
 

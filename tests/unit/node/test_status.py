@@ -248,14 +248,6 @@ def test_the_answers_are_as_openapi_describes_them(node):
         assert set(body) <= set(model.model_fields), model
 
 
-def test_one_wrong_clock_does_not_end_the_time_of_deleted_topics(node):
-    run(node)
-    node.health.neighbours.absent = {}
-    for other, ahead_ms in ((2, 10**10), (3, 20)):
-        node.health.neighbours._received[other] = Received(NodeReport("1", 0, 5), 50_000, 3, ahead_ms)
-    assert node.health.usual_time_ms() == node.base.wall_time_ms() + 20
-
-
 @pytest.mark.parametrize("leader", [0, -1])
 def test_node_0_differs_from_no_leader(node, leader, monkeypatch):
     view = run(node)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from broker.settings import broker_settings
 from broker.settings.broker import KEEP_DELETED
 from broker.settings.live import LiveSettings
+from broker.settings.published import KEY_DEFAULTS
 
 
 def test_broker_override_beats_cluster_default_beats_configuration_file() -> None:
@@ -23,7 +24,7 @@ def test_invalid_unknown_and_read_only_settings_are_ignored() -> None:
     live = LiveSettings(broker_settings({}), 1)
     assert live.update({1: {"num.partitions": "9", "max.connections": "many", "from.the.future": "1"}}) == set()
     assert live["num.partitions"] == 1
-    assert len(live) == len(live.static) and set(live) == set(live.static)
+    assert len(live) == len(live.static) + len(KEY_DEFAULTS) and set(live) == {*live.static, *KEY_DEFAULTS}
 
 
 def test_how_long_deleted_topics_are_kept_is_the_same_on_every_node() -> None:

@@ -31,7 +31,7 @@ type Cluster = {
   members: Member[];
   topics: number;
   partitions: number;
-  health: { problems?: Problem[] };
+  health: { problems?: Problem[]; notices?: Problem[] };
   tasks: Task[];
 };
 type History = { times: number[] } & Record<
@@ -118,6 +118,11 @@ export function Overview() {
                 Next step: {problem.action}
               </Notice>
             )) ?? <Notice tone="good" title="The cluster is healthy" />}
+            {health.notices?.map((notice) => (
+              <Notice key={notice.reason} tone="accent" title={notice.reason}>
+                Unless the nodes are being changed one by one: {notice.action}
+              </Notice>
+            ))}
             <Stats
               values={{
                 "Nodes up": `${members.filter((node) => node.reachable).length} of ${members.length}`,

@@ -1,0 +1,70 @@
+"""Reports the keys and settings that must be the same on all nodes, but are not (docs/adr/0121). Loop thread only.
+
+A difference is a notice while the nodes are being changed one after the other. It becomes a problem when it has stayed as it is for `LASTING_MS`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import cast
+
+from broker.node.health.problems import DEGRADED, Problem, nodes_text
+from broker.settings import SettingValue, format_value
+from broker.settings.live import LiveSettings
+from broker.settings.sameness import KEEPING
+
+log = logging.getLogger("chronik_server")
+
+CODE, NOTICE = "settings_differ", "notice"
+LASTING_MS = 3_600_000
+VALUE_CHARS_MAX = 200
+ACTION = "give all nodes the same value and restart them, or remove a node that stays down (docs/operations/differing-nodes.md)"
+
+
+def differences(settings: LiveSettings) -> list[str]:
+    """One sentence for each difference, with its nodes and values. A node that lacks a name, such as that of a listener, is not compared."""
+    found = []
+    for name in sorted({name for values in settings.nodes.values() for name in values}):
+        nodes_by_value: dict[object, list[int]] = {}
+        for node, values in sorted(settings.nodes.items()):
+            if name in values:
+                nodes_by_value.setdefault(_without_order(values[name]), []).append(node)
+        if len(nodes_by_value) > 1:
+            where = ", but ".join(f"{_shown(value)} on {nodes_text(nodes)}" for value, nodes in nodes_by_value.items())
+            meanwhile = f"; meanwhile {_shown(settings[name])} counts on node {settings.node_id}" if name in KEEPING else ""
+            found.append(f"{name} differs: {where}{meanwhile}")
+    return found
+
+
+def _without_order(value: object) -> object:
+    return tuple(sorted(value)) if isinstance(value, tuple) else value
+
+
+def _shown(value: object) -> str:
+    return (format_value(cast(SettingValue, value)) or "none")[:VALUE_CHARS_MAX]
+
+
+class Differences:
+    """`_since_ms`: when this node first saw each difference. They are computed again only when brokers or their settings have changed."""
+
+    def __init__(self, settings: LiveSettings) -> None:
+        self._settings = settings
+        self._seen: Mapping[int, object] = {}
+        self._since_ms: dict[str, int] = {}
+
+    def notices(self, now_ms: int) -> list[Problem]:
+        return [Problem(CODE, NOTICE, text, ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms < LASTING_MS]
+
+    def problems(self, now_ms: int) -> list[Problem]:
+        return [Problem(CODE, DEGRADED, text, ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms >= LASTING_MS]
+
+    def _current(self, now_ms: int) -> Mapping[str, int]:
+        if self._seen is not self._settings.nodes:
+            self._seen = self._settings.nodes
+            before = self._since_ms
+            self._since_ms = {text: before.get(text, now_ms) for text in differences(self._settings)}
+            for text in self._since_ms:
+                if text not in before:
+                    log.info("%s", text)
+        return self._since_ms

@@ -1,0 +1,61 @@
+"""Health names the keys and settings in which nodes differ."""
+
+from broker.config import AdminConfig
+from broker.node.health.differences import LASTING_MS, Differences, differences
+from broker.settings.live import ALL_BROKERS
+from tests.unit.node.status_stand_in import node, run  # noqa: F401
+from tests.unit.settings.test_sameness import cluster, join, settings_of
+
+
+def test_each_difference_is_named_with_its_nodes_and_values():
+    usual = {"log.retention.ms": "-1", "num.partitions": "6"}
+    assert differences(cluster(usual, usual, {})[2]) == [
+        "log.retention.ms differs: -1 on nodes 1, 2, but 604800000 on node 3; meanwhile -1 counts on node 3",
+        "num.partitions differs: 6 on nodes 1, 2, but 1 on node 3",
+    ]
+
+
+def test_of_a_secret_only_its_absence_is_named():
+    nodes = join([settings_of(number, {}, admin=AdminConfig(token=token)) for number, token in enumerate(("one secret", "another", ""), 1)])
+    assert differences(nodes[0]) == ["admin.token differs: (set) on nodes 1, 2, but none on node 3"]
+
+
+def test_what_acts_alike_is_no_difference():
+    first = {
+        "log.retention.hours": "1",
+        "log.cleanup.policy": "compact,delete",
+        "num.partitions": "1",
+        "broker.rack": "a",
+        "min.insync.replicas": "2",
+    }
+    second = {"log.retention.ms": "3600000", "log.cleanup.policy": "delete,compact", "broker.rack": "b"}
+    assert differences(cluster(first, second, dynamic={ALL_BROKERS: {"min.insync.replicas": "2"}})[0]) == []
+
+
+def test_a_difference_is_a_notice_until_no_node_has_changed_for_an_hour():
+    own = settings_of(1, {"num.partitions": "6"})
+    watch = Differences(own)
+
+    def counts(now_ms):
+        return len(watch.notices(now_ms)), len(watch.problems(now_ms))
+
+    own.update({}, {2: {}, 3: {}})
+    assert counts(0) == counts(LASTING_MS - 1) == (1, 0)
+    own.update({}, {2: own.published, 3: {}})
+    assert counts(LASTING_MS) == (1, 0)
+    own.update({}, {2: own.published, 3: {}})
+    assert counts(2 * LASTING_MS) == (0, 1)
+    own.update({}, {2: own.published, 3: own.published})
+    assert counts(2 * LASTING_MS) == (0, 0)
+
+
+def test_health_shows_a_notice_apart_from_the_problems(node):  # noqa: F811
+    view = run(node)
+    before = view.health()[1]
+    node.base.settings.update({}, {2: {"num.partitions": "6"}})
+    body = view.health()[1]
+    assert [(one["code"], one["severity"]) for one in body.pop("notices")] == [("settings_differ", "notice")]
+    assert body == before
+    node.base.clock.now_ms = lambda: 50_000 + LASTING_MS
+    body = view.health()[1]
+    assert "notices" not in body and "num.partitions differs: 1 on node 1, but 6 on node 2" in body["reasons"]
