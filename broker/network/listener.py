@@ -57,6 +57,7 @@ class KafkaListener:
         "_by_host",
         "_certificates",
         "_clock",
+        "_closed",
         "_connections",
         "_handshakes",
         "_memory_limiter",
@@ -117,7 +118,8 @@ class KafkaListener:
         self.budget = budget if budget is not None else MemoryBudget(UNBOUNDED_BYTES)
         self.memory = self.budget.account("clients")
         self._memory_limiter = MemoryLimiter(self.budget, self._connections, clock)
-        self._servers: list[asyncio.AbstractServer] = []
+        self._servers: list[tuple[str, asyncio.AbstractServer]] = []  # with the name of its listener
+        self._closed: set[str] = set()  # listeners whose TLS handshakes may still end
         self._certificates: dict[TlsConfig, Certificates] = {}
         self._handshakes = Handshakes(self.limits.descriptors, self._refused)
         self._sweeping = False
@@ -136,6 +138,7 @@ class KafkaListener:
         self.call_soon = loop.call_soon
         if via.tls is not None and via.tls not in self._certificates:
             self._certificates[via.tls] = Certificates(via.tls)
+        self._closed.discard(via.name)
         create = partial(self._new_connection, via)
         # The loop accepts the whole backlog before any connection can be refused, so it must fit into the reserved descriptors.
         backlog = min(BACKLOG, max(self.limits.descriptors // 8, 16))
@@ -147,18 +150,29 @@ class KafkaListener:
         except OSError as error:
             raise ListenError(_explain(error, host, port)) from error
         bound = server.sockets[0].getsockname()[1]
-        if not self._servers:
+        if not self._sweeping:
             self.port = bound
             self._sweeping = True
             self._schedule_sweep()
-        self._servers.append(server)
+        self._servers.append((via.name, server))
         log.info("Kafka listener on %s%s%s", join_address(host or "*", bound), " with TLS" if via.tls else "", via.name and f" ({via.name})")
+
+    def close_ports(self, name: str) -> None:
+        """Close the ports of one listener and their connections, at once. `start` opens them again."""
+        for own, server in self._servers:
+            if own == name:
+                server.close()
+        self._servers = [(own, server) for own, server in self._servers if own != name]
+        self._closed.add(name)
+        for connection in list(self._connections):
+            if connection.via.name == name:
+                connection.close()
 
     async def stop(self, grace_ms: int = 5_000) -> None:
         """Stop accepting and reading, wait up to `grace_ms` for the responses in flight, then close."""
         self._sweeping = False
         servers, self._servers = self._servers, []
-        for server in servers:
+        for _, server in servers:
             server.close()
         self._handshakes.stop()
         for connection in list(self._connections):
@@ -198,6 +212,8 @@ class KafkaListener:
             reason = ""
         if reason:
             self.stats.troubles.report(FULL, f"new connections are refused: {reason}")
+        if connection.via.name in self._closed:
+            reason = "its port is closed"
         if reason := reason or self.admit(connection, host, self._by_host[host]):
             self._refused(f"connection from {connection.peer} refused: {reason}")
             return False

@@ -48,6 +48,7 @@ from broker.node.joining import Joining
 from broker.node.older_copy import check_not_older, serve_remembered
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
+from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.replicas.housekeeping import Housekeeping
@@ -112,16 +113,20 @@ class ClientSide:
         self._throttling.update()
         self.listener.admit = self._throttling.addresses.admit
         self._authentication.attach(self.listener, config.open_listeners)
+        self.ports = Ports(base, self.listener, member.limping.stand_aside)
         self._base = base
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Apply settings, users, ACLs and quotas that have changed."""
+        if old.brokers is not new.brokers or old.broker_configs is not new.broker_configs:
+            self.ports.update()
         self.listener.max_connections = number(self._base.settings, "max.connections", CONNECTIONS_MAX)
         self._authorizer.update(new)
         self._throttling.update()
         self._authentication.changed(old, new)
 
     async def stop(self, grace_ms: int) -> None:
+        self.ports.stop()
         self._authentication.stop()
         await self.listener.stop(grace_ms)
         await self.dispatcher.stop()
@@ -183,13 +188,11 @@ class Node:
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         self._reporting.maybe_start(partial(joining.report_level, member))
         self._clients = ClientSide(base, member)
-        self.view.access.attach(self._clients.services, base.config)
+        ports = self._clients.ports
+        self.view.access.attach(self._clients.services, base.config, lambda: bool(ports.closed))
         if self._on_listen is not None:
             self._on_listen(self._clients.dispatcher, self._clients.listener, base.store)
-        for via in base.config.open_listeners:
-            await self._clients.listener.start(via.host, via.port, via=via)
-            if via.shared_port:
-                await self._clients.listener.start(via.host, via.shared_port, reuse_port=True, via=via)
+        await self._clients.ports.start()
         await joining.wait_for_votes(member)
         progress.stage, progress.reasons = "ready", ()
         base.watchdog.start(asyncio.get_running_loop())
@@ -197,7 +200,8 @@ class Node:
 
     def _gateway_host(self) -> GatewayHost:
         def listener() -> KafkaListener | None:
-            return self._clients.listener if self._clients is not None and self.progress.stage == "ready" else None
+            serves = self.progress.stage == "ready" and not self.view.access.is_closed()
+            return self._clients.listener if self._clients is not None and serves else None
 
         questions: dict[str, Callable[..., Any]] = {
             "alive": lambda: sorted(self.health.alive()),

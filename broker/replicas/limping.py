@@ -89,6 +89,9 @@ class Limping:
         self._troubles = troubles
         self._probations: dict[Trouble, Probation] = {}
         self._announcing = OneAtATime(tasks.spawn)
+        self._leaving = OneAtATime(tasks.spawn)
+        self._aside = False
+        self._next_aside_ms = 0
         self._held = (NEVER, 0)  # term of `__meta` in which its leader holds our groups, and when to ask it again
         self.flush_ms: dict[int, int] = {}
 
@@ -109,6 +112,18 @@ class Limping:
         probation.begin()
         self._troubles.report(cause, f"{reason}; they lead in place of this node until it has been well for {probation.left_ms // 1000} s")
         self._publish()
+
+    def stand_aside(self, aside: bool) -> None:
+        """Clients cannot reach this node, or can again. It limps exactly that long, and `keep_aside` hands over."""
+        if aside != self._aside:
+            self._aside = aside
+            self._publish()
+
+    def keep_aside(self, now_ms: int) -> None:
+        """Called about twice a second. The node may still win an election, or be the first leader of a new partition."""
+        if self._aside and now_ms >= self._next_aside_ms and self.leads():
+            self._next_aside_ms = now_ms + ANNOUNCE_MS
+            self._leaving.maybe_start(self._leadership.hand_over)
 
     def advance(self, cause: Trouble, elapsed_ms: int, slow: bool) -> None:
         """Count time for the probation. Called about twice a second for each cause."""
@@ -137,7 +152,7 @@ class Limping:
 
     def _publish(self) -> None:
         """Pass the state on to elections, back-pressure and the other nodes."""
-        limping = any(map(self.has, self._probations))
+        limping = self._aside or any(map(self.has, self._probations))
         self._driver.context.limping = limping
         self._memory.set_drained(limping and not self.leads())
         if limping:

@@ -24,7 +24,7 @@ from chronik._base.address import join_address
 from chronik._kafka.security.credentials import MECHANISMS, OAUTHBEARER
 
 ALL_BROKERS = -1
-_LOGINS = "sasl.enabled.mechanisms"
+LOGINS = "sasl.enabled.mechanisms"
 
 
 def static_settings(config: NodeConfig) -> StaticSettings:
@@ -34,9 +34,9 @@ def static_settings(config: NodeConfig) -> StaticSettings:
         settings.configure(name, config.node_id)
     for name in ("log.dir", "log.dirs"):
         settings.configure(name, str(config.data_dir))
-    if any(one.issuer for one in config.open_listeners) and _LOGINS in config.kafka:
-        wanted = items(config.kafka[_LOGINS].upper())
-        settings.configure(_LOGINS, tuple(name for name in (*MECHANISMS, OAUTHBEARER) if name in wanted))
+    if any(one.issuer for one in config.open_listeners) and LOGINS in config.kafka:
+        wanted = items(config.kafka[LOGINS].upper())
+        settings.configure(LOGINS, tuple(name for name in (*MECHANISMS, OAUTHBEARER) if name in wanted))
     named = {one.name or security_protocol(one, required_mechanisms(one, settings, {}, config.node_id)): one for one in config.open_listeners}
     settings.configure("listeners", tuple(f"{name}://{join_address(one.host, one.port)}" for name, one in named.items()))
     advertised = (f"{name}://{join_address(one.advertised_host, one.advertised_port or one.port)}" for name, one in named.items())
@@ -60,9 +60,9 @@ def required_mechanisms(
     Logins that the cluster requires apply to every listener. The cluster cannot switch off those of a named listener, nor bearer tokens.
     """
     if listener.name:
-        stored = (dynamic.get(broker, {}).get(_LOGINS) for broker in (ALL_BROKERS, node_id))
-        settings = {name: value for text in stored if text is not None for name, value in _typed(_LOGINS, text).items()}
-    enabled = settings.get(_LOGINS)
+        stored = (dynamic.get(broker, {}).get(LOGINS) for broker in (ALL_BROKERS, node_id))
+        settings = {name: value for text in stored if text is not None for name, value in _typed(LOGINS, text).items()}
+    enabled = settings.get(LOGINS)
     with_passwords = tuple(name for name in MECHANISMS if isinstance(enabled, tuple) and name in enabled)
     if with_passwords and listener.issuer is not None:
         return (*with_passwords, OAUTHBEARER)
@@ -77,16 +77,17 @@ def security_protocol(listener: ListenerConfig, mechanisms: tuple[str, ...]) -> 
 class LiveSettings(Mapping[str, object]):
     """Mapping from name to typed value: all broker settings, and the keys that must be the same on all nodes. Only `update` changes it.
 
-    `published`: what this node publishes about its configuration. `nodes`: by broker id, the values that must be the same, as each broker would
-    have them alone; those of this node come first.
+    `published`: what this node publishes about its configuration. `published_by`: the same for all brokers, by id, this one first.
+    `nodes`: the values that must be the same, as each of them would have them alone.
     """
 
-    __slots__ = ("_now", "node_id", "nodes", "published", "static")
+    __slots__ = ("_now", "node_id", "nodes", "published", "published_by", "static")
 
     def __init__(self, static: StaticSettings, node_id: int, published: Mapping[str, str] | None = None) -> None:
         self.static = static
         self.node_id = node_id
         self.published = dict(published or {})
+        self.published_by: Mapping[int, Mapping[str, str]] = {}
         self.nodes: Mapping[int, Mapping[str, object]] = {}
         self._now: dict[str, object] = {}
         self.update({})
@@ -100,9 +101,9 @@ class LiveSettings(Mapping[str, object]):
         keys = {name: own[name] for name in KEY_DEFAULTS}
         now = _with_dynamic({**keys, **self.static}, self.static.configured, dynamic, self.node_id)
         others = {node: texts for node, texts in (published or {}).items() if node != self.node_id}
+        self.published_by = {self.node_id: self.published, **others}
         self.nodes = {
-            node: _comparable(_with_dynamic(read_published(texts), texts.keys(), dynamic, node))
-            for node, texts in {self.node_id: self.published, **others}.items()
+            node: _comparable(_with_dynamic(read_published(texts), texts.keys(), dynamic, node)) for node, texts in self.published_by.items()
         }
         for name, rule in KEEPING.items():
             values = [values[name] for values in self.nodes.values()]

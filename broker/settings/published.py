@@ -12,13 +12,28 @@ from dataclasses import is_dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from broker.config import Issuer, NodeConfig, keys_of, single_node
+from broker.config import Issuer, ListenerConfig, NodeConfig, keys_of, single_node
 from broker.settings import BROKER_SETTINGS, SettingDefinition, SettingType, SettingValue, StaticSettings, format_value, parse
-from broker.settings.sameness import must_be_same
+from broker.settings.sameness import LISTENER_SECURITY, must_be_same
 from chronik._kafka.errors import KafkaError
 
 HIDDEN: Final = "(set)"
 _NO_ISSUER: Final = Issuer("", "", ())
+_CERTIFICATES: Final = "+certificates"
+
+
+def _security_of(listener: ListenerConfig) -> str:
+    """Such as OUTSIDE:SASL_SSL, or SSL+certificates. A single port's logins with passwords are in sasl.enabled.mechanisms instead."""
+    tls = listener.tls
+    needs_certificate = tls is not None and tls.checks_clients and not (tls.stores is not None and tls.stores.certificate_optional)
+    protocol = ("SASL_" if listener.mechanisms else "") + ("PLAINTEXT" if tls is None else "SSL") + (_CERTIFICATES if needs_certificate else "")
+    return f"{listener.name}:{protocol}" if listener.name else protocol
+
+
+def identifying_listeners(security: str) -> dict[str, bool]:
+    """From the value of LISTENER_SECURITY: by name, whether each listener demands a login or a certificate."""
+    parts = (one.rpartition(":") for one in security.split(","))
+    return {name: protocol.startswith("SASL_") or protocol.endswith(_CERTIFICATES) for name, _, protocol in parts}
 
 
 def key_values(config: NodeConfig) -> dict[str, SettingValue]:
@@ -29,6 +44,7 @@ def key_values(config: NodeConfig) -> dict[str, SettingValue]:
         "oauth.audience": ",".join(sorted(issuer.audiences)),
         "oauth.user_claim": issuer.user_claim,
         "admin.principal_rules": config.admin.principal_rules,
+        LISTENER_SECURITY: ",".join(map(_security_of, config.open_listeners)),
     }
     for section in filter(is_dataclass, (getattr(config, name) for name in config.__slots__)):
         for field, key in keys_of(type(section)).items():

@@ -11,6 +11,8 @@ from typing import Any, Final, NamedTuple
 from broker.settings.pause import Pause, parse_pause
 
 BACKUP_INTERVAL, BACKUP_KEEP = "remote.backup_interval", "remote.backup_keep"
+LISTENER_SECURITY = "security of listeners"
+"""Stands for all keys and settings that determine the names and protocols of the listeners."""
 
 
 class Rule(NamedTuple):
@@ -132,7 +134,7 @@ _SAME_KEYS = """
     admin.token admin.authentication admin.protect_reading admin.principal_rules
     cluster.raft.election_timeout_ms cluster.raft.heartbeat_interval_ms cluster.network.tls_mode
 """
-SAME: Final = frozenset(f"{_SAME_SETTINGS} {_SAME_KEYS}".split())
+SAME: Final = frozenset(f"{_SAME_SETTINGS} {_SAME_KEYS}".split()) | {LISTENER_SECURITY}
 """What clients see must not depend on the node that they ask. While these differ, each node uses its own value."""
 
 _OWN_SETTINGS = """

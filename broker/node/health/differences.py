@@ -23,13 +23,12 @@ ACTION = "give all nodes the same value and restart them, or remove a node that 
 
 
 def differences(settings: LiveSettings) -> list[str]:
-    """One sentence for each difference, with its nodes and values. A node that lacks a name, such as that of a listener, is not compared."""
+    """One sentence for each difference, with its nodes and values."""
     found = []
-    for name in sorted({name for values in settings.nodes.values() for name in values}):
+    for name in sorted(settings.nodes[settings.node_id]):
         nodes_by_value: dict[object, list[int]] = {}
         for node, values in sorted(settings.nodes.items()):
-            if name in values:
-                nodes_by_value.setdefault(_without_order(values[name]), []).append(node)
+            nodes_by_value.setdefault(_without_order(values[name]), []).append(node)
         if len(nodes_by_value) > 1:
             where = ", but ".join(f"{_shown(value)} on {nodes_text(nodes)}" for value, nodes in nodes_by_value.items())
             meanwhile = f"; meanwhile {_shown(settings[name])} counts on node {settings.node_id}" if name in KEEPING else ""

@@ -13,7 +13,9 @@ log = logging.getLogger("chronik_server")
 LASTING_MS = 2_000
 """Elections take less; they have log lines of their own."""
 AT_ONCE = frozenset({"disk_full"})
-LOGGED_ELSEWHERE = frozenset({"joining", "catching_up", "stopping", "failed", "quarantined", "loop_stalled", "memory_short", "node_unreachable"})
+LOGGED_ELSEWHERE = frozenset(
+    {"joining", "catching_up", "stopping", "failed", "quarantined", "loop_stalled", "memory_short", "node_unreachable", "port_closed"}
+)
 
 
 class ProblemLog:

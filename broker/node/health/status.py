@@ -193,7 +193,7 @@ class NodeView:
 
     def secured(self) -> bool | None:
         base = self._base
-        if restricts_clients(base.config, base.settings, base.image()):
+        if self.access.is_closed() or restricts_clients(base.config, base.settings, base.image()):
             return True
         return False if self._progress.stage == "ready" else None
 

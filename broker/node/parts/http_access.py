@@ -21,17 +21,24 @@ _WRONG = {"password": "the user name or the password is wrong", "bearer": "the t
 
 
 class HttpAccess:
-    """Implements `admin_api.view.ClusterAccess`. Until `attach`, the metadata may be out of date, and all methods raise Refused."""
+    """Implements `admin_api.view.ClusterAccess`. Until `attach`, the metadata may be out of date, and all methods raise Refused.
+
+    They also do while `is_closed()`: a Kafka port is closed, because this node lacks the others' logins or ACLs.
+    """
 
     def __init__(self) -> None:
         self._attached: tuple[Services, NodeConfig] | None = None
+        self.is_closed: Callable[[], bool] = bool
 
-    def attach(self, services: Services, config: NodeConfig) -> None:
+    def attach(self, services: Services, config: NodeConfig, is_closed: Callable[[], bool] = bool) -> None:
+        self.is_closed = is_closed
         self._attached = services, config
 
     def _ready(self) -> tuple[Services, NodeConfig]:
         if self._attached is None:
             raise Refused("no_leader", "this node is not ready, and cannot check users", "send admin.token, or run kraft-ctl on its machine as root")
+        if self.is_closed():
+            raise Refused("no_leader", "this node admits no users, because it lacks the others' logins or ACLs", "use another node")
         return self._attached
 
     async def log_in(self, login: str, proof: str) -> str:

@@ -124,7 +124,7 @@ class Member:
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
         self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
         self._full_disk = FullDisk(store, self.driver, base.leaders, self.leadership, base.links, base.tasks)
-        limping = Limping(self.driver, self.leadership, memory, base.links, base.tasks, base.troubles)
+        limping = self.limping = Limping(self.driver, self.leadership, memory, base.links, base.tasks, base.troubles)
         self.slow_disk = SlowDisk(self.driver, limping, self.leadership, base.tasks)
         self._cpu_race = CpuRace(base.cpu, base.clock, base.links)
         self._slow_cpu = SlowCpu(self.driver, limping, self._cpu_race, memory, base.tasks)
@@ -204,7 +204,8 @@ class Member:
             self._throttling.run,
         ]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
-        optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self._tier, self.remote.prefix.run, self.restores.run]
+        optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self.limping.keep_aside]
+        optional += [self._tier, self.remote.prefix.run, self.restores.run]
         optional += [self._backups.run] if self._backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 

@@ -12,7 +12,7 @@ from broker.settings import BROKER_SETTINGS
 from broker.settings.inherited import INHERITED
 from broker.settings.live import ALL_BROKERS, LiveSettings, static_settings
 from broker.settings.published import DEFAULTS, HIDDEN, publish
-from broker.settings.sameness import BACKUP_INTERVAL, BACKUP_KEEP, KEEPING, OWN, SAME
+from broker.settings.sameness import BACKUP_INTERVAL, BACKUP_KEEP, KEEPING, LISTENER_SECURITY, OWN, SAME
 from cli.config.keys import KEYS
 from tests.examples import examples
 
@@ -38,7 +38,9 @@ def cluster(*files, dynamic=None):
 def test_each_key_and_setting_declares_whether_it_must_be_the_same():
     declared = [*KEEPING, *SAME, *OWN]
     assert len(declared) == len(set(declared))
-    assert set(declared) == {*KEYS, *(name for name, one in BROKER_SETTINGS.items() if one.acts)}, "see broker/settings/sameness.py"
+    assert set(declared) == {LISTENER_SECURITY, *KEYS, *(name for name, one in BROKER_SETTINGS.items() if one.acts)}, (
+        "see broker/settings/sameness.py"
+    )
     assert DEFAULTS.keys() == {*KEEPING, *SAME}, "`key_values` must find each such key"
 
 
