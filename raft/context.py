@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from chronik._base.errors import ConflictError
 from raft.api import Clock, Disk, Lane
 from raft.peer import Peer, Timing
 from raft.promises import Promises
@@ -53,6 +54,7 @@ class Context:
         self.uncommitted_bytes = 0
         self.uncommitted_entries = 0
         self.uncommitted_groups = 0
+        self.on_conflict: Callable[[GroupId, ConflictError], None] | None = None  # must quarantine the group; without it the node stops
         self._on_turn = on_turn
         self._on_fatal = on_fatal
 

@@ -299,7 +299,7 @@ class Elections:
 
     def require_term(self, group: RaftGroup, term: int) -> None:
         """Lead the group only in `term` or a later one. A leader of an earlier term has itself elected again."""
-        group.core.term_min = term
+        group.core.term_min = max(group.core.term_min, term)
         if group.core.role == Role.LEADER and group.core.term < term:
             self._timers.arm(group.group_id, TimerKind.CHECK_QUORUM, self._context.clock.now_ms())
             self._context.schedule_turn()

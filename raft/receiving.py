@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from chronik._base.errors import ConflictError
 from raft import log_messages
 from raft.api import DriverEvents, Lane
 from raft.context import Context
@@ -143,7 +144,13 @@ class Receiving:
         else:
             if message.term < core.term:
                 log_messages.old_term(group, message)
-            core.step(message, elections.leader_alive(group) if kind not in LEADER_SAYS else False)
+            try:
+                core.step(message, elections.leader_alive(group) if kind not in LEADER_SAYS else False)
+            except ConflictError as error:
+                if self._context.on_conflict is None:
+                    raise
+                self._context.on_conflict(group.group_id, error)
+                return
             if kind == MessageType.APPEND and core.proven_index < message.index and core.term == message.term:
                 log_messages.append_refused(group, message)
             if kind in LEADER_SAYS:

@@ -34,6 +34,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes
+from broker.replicas.lost_entries import LostEntries
 from broker.replicas.repair import KeepFiles
 from chronik._base.errors import DamageError, DataDirectoryError
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -56,8 +57,9 @@ REPORT_AFTER_S, REPORT_INTERVAL_S = 1.0, 0.5
 class Joining:
     """Use: `serve_peers` and `find`, then `create_meta`, then (with the member made) `register` and `wait_for_votes`."""
 
-    def __init__(self, base: NodeBase, progress: Progress) -> None:
+    def __init__(self, base: NodeBase, progress: Progress, lost: LostEntries) -> None:
         self._base = base
+        self._lost = lost
         self._progress = progress
         self._started_ms = base.wall_time_ms()
         if problem := base.identities.repair():
@@ -124,6 +126,7 @@ class Joining:
         if not found_damage:
             return found
         logger.error("the log of %s is damaged: %s", META_TOPIC, found_damage)
+        await self._lost.save(log)
         damaged = max(generation_of(own_replica(log, base.node_id)), identity.generation, identity.meta_generation)
         answer = await self._joiner.replace_meta(identity, damaged)
         if answer is None:

@@ -45,14 +45,18 @@ from broker.node.health.setting_warnings import SettingWarnings
 from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
-from broker.node.older_copy import check_not_older, serve_remembered
+from broker.node.older_copy import check_not_older, serve_remembered, skip_terms
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
+from broker.replicas.commit_marks import CommitMarks, MarkFile, apply_marks
 from broker.replicas.housekeeping import Housekeeping
 from broker.replicas.loads import Loads
+from broker.replicas.lost_entries import LostEntries, unsaved_reason
+from chronik._base.errors import ConflictError, DamageError
+from wal.entry import META_GROUP, GroupId
 from wal.logs.store import WalStore
 
 log = logging.getLogger("chronik_server")
@@ -164,12 +168,17 @@ class Node:
         if base.config.cluster_enabled:
             raft, text = base.config.raft, "Raft on %s: heartbeat every %d ms, election timeout %d to %d ms"
             log.info(text, base.links.own_address, raft.heartbeat_interval_ms, raft.election_timeout_ms, raft.election_timeout_ms_max)
-        joining = Joining(base, progress)
+        lost = LostEntries(base.files, base.quarantine, base.store.quarantined, base.disk, base.troubles, base.tasks.spawn)
+        joining = Joining(base, progress, lost)
         joining.serve_peers()
         serve_remembered(base, self.health.neighbours)
-        await check_not_older(base)
+        seeds_remember = await check_not_older(base)
         found = await joining.find()
+        marks = MarkFile(base.files, base.directory)
+        apply_marks(marks.load(), base.store.groups)
         member = Member(base, joining.create_meta(found), self.health.short_of_disk)
+        if not seeds_remember:
+            skip_terms(member.driver, base.random)
         self._take_part(joining, member)
         progress.stage = "catching_up"
         await joining.register(member)
@@ -183,7 +192,8 @@ class Node:
         first_topics = FirstTopics(base)
         jobs = (runner.run, replacement.run, first_topics.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
         await first_topics.create()  # before the first client can ask for them
-        self._tasks = Housekeeping(base.clock, (), base.failure.fail, jobs, starved=base.is_starved)
+        guards = (lost.run, CommitMarks(base.store, marks, base.disk).run) if base.config.cluster_enabled else ()
+        self._tasks = Housekeeping(base.clock, (), base.failure.fail, (*jobs, *guards), starved=base.is_starved)
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         self._reporting.maybe_start(partial(joining.report_level, member))
@@ -253,6 +263,12 @@ class Node:
             self._warnings.on_image(old, new)
             self._port_warnings.check(base.config, base.settings, new)
 
+        def on_conflict(group_id: GroupId, error: ConflictError) -> None:
+            member.driver.elections.quarantine(member.driver.groups[group_id], DamageError(unsaved_reason(error.index)))
+            if group_id == META_GROUP:  # its log is replaced only at a start
+                self.restart.set()
+
+        member.driver.context.on_conflict = on_conflict
         base.machine.add_listener(on_image)  # after recovery, which has opened the replicas that a restored image contains
         joining.know_peers(member, base.image())
         on_image(MetadataImage(), base.image())
@@ -364,7 +380,9 @@ async def _run(node: Node, on_ready: Callable[[], None] | None, serve_admin: Ser
     """Start the node, and wait for the request to restart it. Raises the cause of a failure."""
     failure = node.base.failure.error
     starting = asyncio.ensure_future(node.start())
-    ending: list[asyncio.Future[None] | asyncio.Future[BaseException]] = [starting, failure]
+    restart = asyncio.ensure_future(node.restart.wait())
+    starting.add_done_callback(lambda _: restart.cancel())
+    ending: list[asyncio.Future[Any]] = [starting, failure, restart]
     admin: asyncio.Task[None] | None = None
     if serve_admin is not None:
         # Health checks must work while a node waits for its cluster, but the heavy imports must not slow down an ordinary start.
@@ -375,6 +393,11 @@ async def _run(node: Node, on_ready: Callable[[], None] | None, serve_admin: Ser
     if failure.done():
         starting.cancel()
         raise failure.result()
+    if not starting.done():
+        starting.cancel()
+        if admin is not None:
+            await admin  # so that `stop` closes its ports
+        return RESTART
     await starting
     if serve_admin is not None and admin is None:
         admin = asyncio.ensure_future(node.serve_admin(serve_admin))

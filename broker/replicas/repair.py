@@ -18,6 +18,7 @@ from broker.io.links import Links
 from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
+from broker.replicas.lost_entries import is_unsaved
 from broker.replicas.reassignment import METHOD_IS_MEMBER
 from broker.replicas.table import Replicas
 from chronik._kafka.errors import KafkaError
@@ -145,7 +146,7 @@ class Repair:
     async def _rebuild(self, group: RaftGroup) -> None:
         replicas, group_id, old = self._replicas, group.group_id, group.core.replica
         found = self._find(group_id)
-        if found is None:
+        if found is None or is_unsaved(group.log):
             return
         leader, _ = replicas.leaders.leader_of(group_id)
         if leader in (-1, replicas.node) or not await self._majority_works(group_id, old, leader):

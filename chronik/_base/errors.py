@@ -11,6 +11,14 @@ class InvariantError(WalError):
     """A bug in this program. Continuing could lose data: the node stops."""
 
 
+class ConflictError(InvariantError):
+    """A leader lacks entries that are committed on this node, from `index` on. Another node has lost writes that it had acknowledged."""
+
+    def __init__(self, text: str, index: int) -> None:
+        super().__init__(text)
+        self.index = index
+
+
 class DamageError(WalError):
     """Data on disk is corrupt. The text names file, position and reason. No other error makes a replica discard its log."""
 

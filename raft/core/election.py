@@ -129,8 +129,16 @@ def on_vote_response(core: CoreState, message: Message) -> None:
 def on_pre_vote_response(core: CoreState, message: Message) -> None:
     """A granted pre-vote has the next term, a refusal the current one."""
     if core.role == PRE_CANDIDATE and message.term == (core.term if message.reject else core.term + 1):
-        core.votes.setdefault(message.sender, not message.reject)
+        core.votes.setdefault(message.sender, not message.reject and holds_commit_of(core, message))
         count_votes(core)
+
+
+def holds_commit_of(core: CoreState, grant: Message) -> bool:
+    """Whether our log has the last entry that the voter knows to be committed. Older versions name none.
+
+    A candidate without it cannot win, unless a voter has lost writes. It would then lead a majority that cannot follow it (docs/adr/0123).
+    """
+    return grant.index < core.log.first_index or core.log.term(grant.index) == grant.log_term
 
 
 def count_votes(core: CoreState) -> None:
@@ -170,7 +178,8 @@ def on_pre_vote(core: CoreState, message: Message, leader_alive: bool) -> None:
     protected = protects_leader(core, message, leader_alive)
     allowed = message.term > core.term or may_vote_for(core, message.sender)
     if allowed and not protected and is_up_to_date(core, message):
-        core.answer(Message(PRE_VOTE_RESPONSE, core.replica, message.sender, message.term))
+        commit_term = core.log.term(core.commit_index) or 0
+        core.answer(Message(PRE_VOTE_RESPONSE, core.replica, message.sender, message.term, core.commit_index, commit_term))
         return
     core.answer(Message(PRE_VOTE_RESPONSE, core.replica, message.sender, core.term, reject=True))
     progress = core.progress.get(message.sender)

@@ -2,13 +2,15 @@
 
 The log is truncated only where an entry conflicts with the leader's (same index, other term), and never below the commit index. An acknowledgement
 has the last index that the message proved to match. It is sent when everything up to there is durable.
+
+A leader lacks committed entries only if a voter has lost its disk's newest writes. That raises ConflictError, before the log is changed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from chronik._base.errors import InvariantError
+from chronik._base.errors import ConflictError, InvariantError
 from raft.core.log_view import last_index_within_term
 from raft.core.message import Message, MessageType
 from raft.core.state import CoreState
@@ -42,15 +44,32 @@ def follow_each_other(previous: int, entries: Sequence[Entry]) -> bool:
 
 
 def matches_previous(core: CoreState, index: int, term: int) -> bool:
-    """The consistency check of 5.3. Up to the commit index it always succeeds, because leaders of later terms hold all committed entries."""
-    own_term = core.log.term(index)
-    if own_term == term:
+    """The consistency check of 5.3. Trimmed entries match, because they were committed.
+
+    A committed entry that differs is refused like any other, so that the leader goes back to the first one that it lacks.
+    """
+    log = core.log
+    if log.term(index) == term:
         return True
+    if index >= log.first_index:
+        return False
+    if contradicts_commit(core, index, term):
+        raise conflict(core, log.first_index)
+    return True
+
+
+def contradicts_commit(core: CoreState, index: int, term: int) -> bool:
+    """Whether the entry at `index` is committed here with another term. A trimmed entry has no later term than the last trimmed one."""
     if index > core.commit_index:
         return False
+    own_term = core.log.term(index)
     if own_term is None:
-        return True  # trimmed, so it was committed
-    raise InvariantError(f"index {index} is committed in term {own_term}, but leader {core.leader} of term {core.term} has term {term} there")
+        return term > (core.log.term(core.log.first_index - 1) or 0)
+    return own_term != term
+
+
+def conflict(core: CoreState, index: int) -> ConflictError:
+    return ConflictError(f"leader {core.leader} of term {core.term} contradicts index {index}, but {core.commit_index} is committed here", index)
 
 
 def store(core: CoreState, entries: Sequence[Entry]) -> None:
@@ -106,7 +125,7 @@ def first_unknown(core: CoreState, entry: Entry) -> int:
 def truncate(core: CoreState, index: int) -> None:
     """Remove all entries from the conflict at `index`. If one of them is a configuration, the previous one is in force again."""
     if index <= core.commit_index:
-        raise InvariantError(f"leader {core.leader} of term {core.term} contradicts index {index}, but {core.commit_index} is committed here")
+        raise conflict(core, index)
     core.log.truncate_suffix(index)
     core.refresh_membership()
 
@@ -134,7 +153,8 @@ def refuse(core: CoreState, message: Message) -> None:
     """The previous entry is missing or has another term. Respond with the last index at which the logs can match, skipping whole terms."""
     log = core.log
     high = min(message.index, log.last_index)
-    hint = max(last_index_within_term(log, core.commit_index, high, message.log_term), core.commit_index)
+    low = core.commit_index if message.index > core.commit_index else log.first_index - 1
+    hint = max(last_index_within_term(log, low, high, message.log_term), low)
     core.answer(
         Message(APPEND_RESPONSE, core.replica, message.sender, core.term, message.index, log.term(hint) or 0, reject=True, hint_index=hint),
     )
@@ -150,6 +170,8 @@ def on_heartbeat(core: CoreState, message: Message) -> None:
 def on_install_snapshot(core: CoreState, message: Message) -> None:
     """The leader is about to send a snapshot. Report it as installed if the log already holds all of it."""
     core.follow(message.sender)
+    if contradicts_commit(core, message.index, message.log_term):
+        raise conflict(core, core.log.first_index)  # the leader has trimmed the entry where the logs part
     if message.index <= core.commit_index:
         report_snapshot(core, core.commit_index)
 

@@ -36,7 +36,8 @@ class Message:
     APPEND: index, log_term = the entry before `entries`; commit.
     APPEND_RESPONSE: index = last index that is flushed and proven to match. If reject: index = the refused previous index; hint_index, log_term = the
     last index at which the logs can match, and its term.
-    PRE_VOTE, VOTE: index, log_term = the candidate's last entry; transfer = vote although the leader is alive. Responses: reject.
+    PRE_VOTE, VOTE: index, log_term = the candidate's last entry; transfer = vote although the leader is alive. Responses: reject. A granted
+    pre-vote: index, log_term = the voter's last committed entry.
     HEARTBEAT: commit, limited to the receiver's match index. HEARTBEAT_RESPONSE: reject = the sender does not follow this leader.
     INSTALL_SNAPSHOT: index, log_term of the snapshot. SNAPSHOT_STATUS: index, reject.
     """

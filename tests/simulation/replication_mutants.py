@@ -71,7 +71,7 @@ def _truncate_on_an_equal_entry() -> list[Patch]:
 
 
 def _no_log_check_for_votes() -> list[Patch]:
-    return [(election, "is_up_to_date", lambda core, message: True)]
+    return [(election, "is_up_to_date", lambda core, message: True), (election, "holds_commit_of", lambda core, grant: True)]
 
 
 def _two_votes_in_a_term() -> list[Patch]:

@@ -388,6 +388,13 @@ class JoinHandler:
         seeds = tuple(seed.node_id for seed in self._seeds)
         return _encode(ClusterInfo(self._cluster_id(), node_id, leader_id, leader_address, tuple(self._members()[0]), seeds))
 
+    def _may_be_forgotten(self, refusal: KafkaError, registration: RegisterBroker) -> bool:
+        """Whether the caller is an older copy whose later start the cluster may have lost. Only the leader decides then: if it has accepted the
+        caller, the majority needs it (docs/adr/0123)."""
+        if refusal.code != ErrorCode.STALE_BROKER_EPOCH:
+            return False
+        return 0 < self._machine.image.brokers[registration.node_id].started_ms < registration.started_ms
+
     def _cluster_id(self) -> str:
         """Empty while the cluster is being created: no node may join before it is on disk."""
         identity = self._identity()
@@ -410,7 +417,7 @@ class JoinHandler:
             if registration.generation >= 0 and registration.cluster_id == self._cluster_id():
                 # A returning member. It can be refused without a leader: committed removals are final.
                 refusal = registration_error(self._machine.image, registration)
-                if refusal is not None:
+                if refusal is not None and not self._may_be_forgotten(refusal, registration):
                     return JoinAnswer(int(refusal.code), refusal.message)
                 self._found(registration.node_id, registration.raft_address)
             elsewhere = leader_address if not self._machine.serving else ""

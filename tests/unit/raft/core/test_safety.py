@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chronik._base.errors import InvariantError
+from chronik._base.errors import ConflictError, InvariantError
 from raft.core.core import RaftCore, Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
@@ -157,11 +157,26 @@ def test_committed_entries_are_never_truncated() -> None:
     assert core.log.last_index == 3
 
 
-def test_a_leader_that_lacks_a_committed_entry_stops_the_node() -> None:
-    core = follower([1, 1], term=1)
-    core.step(append(1, 2, 1, [], commit=2), False)
-    with pytest.raises(InvariantError, match="is committed in term 1"):
-        core.step(append(3, 2, 2, [], sender=3), False)
+def test_a_leader_that_lacks_committed_entries_is_led_back_to_the_first_one() -> None:
+    core = follower([1, 1, 1, 1], term=1)
+    core.step(append(1, 4, 1, [], commit=4), False)
+    outgoing(core)
+    core.step(append(3, 3, 2, [], sender=3), False)
+    (refusal,) = [message for message in outgoing(core) if message.type == MessageType.APPEND_RESPONSE]
+    assert (refusal.reject, refusal.hint_index, refusal.log_term) == (True, 3, 1)
+    with pytest.raises(ConflictError) as raised:
+        core.step(append(3, 1, 1, entries(2, 2, start=2), sender=3), False)
+    assert (raised.value.index, core.log.last_index) == (2, 4)
+
+
+@pytest.mark.parametrize("kind", [MessageType.APPEND, MessageType.INSTALL_SNAPSHOT])
+@pytest.mark.parametrize("index", [3, 5])
+def test_a_leader_that_lacks_trimmed_entries_is_noticed(kind: MessageType, index: int) -> None:
+    core = follower([], term=2)
+    core.restore(5, 2, encode(simple((1, 2, 3))), 0)
+    core.step(Message(kind, 3, 1, 3, index, 2), False)
+    with pytest.raises(ConflictError):
+        core.step(Message(kind, 3, 1, 3, index, 3), False)
 
 
 def test_late_duplicate_and_shorter_appends_truncate_nothing() -> None:
