@@ -80,6 +80,7 @@ class Driver:
     def __init__(self, identity: NodeIdentity, store: WalStore, world: World, settings: DriverSettings, events: DriverEvents) -> None:
         self.identity = identity
         self.clock = world.clock
+        self.started_ms = self.clock.now_ms()
         self.groups: dict[GroupId, RaftGroup] = {}
         self._settings = settings
         self._timing = settings.timing

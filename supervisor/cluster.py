@@ -11,7 +11,15 @@ from supervisor.worker import Worker
 POLL_S = 0.5
 _OF_NODES = {"joining", "catching_up", "stopping", "failed", "node_unreachable", "node_replaced", "replacement_waits", "replacement_impossible"}
 _OF_DISKS = {"disk_full", "disk_failed", "disk_limping", "quarantined", "damaged_segment"}
-_OF_GROUPS = {"no_leader", "quorum_at_risk", "replica_lagging", "lost_partitions", "leaderless_partitions", "under_replicated_partitions"}
+_OF_GROUPS = {
+    "no_leader",
+    "quorum_at_risk",
+    "voters_missing",
+    "replica_lagging",
+    "lost_partitions",
+    "leaderless_partitions",
+    "under_replicated_partitions",
+}
 OBSTACLES = frozenset(_OF_NODES | _OF_DISKS | _OF_GROUPS)
 """Problems in /health with which the cluster cannot do without a worker. A restart may be the remedy for the others."""
 TEMPORARY = frozenset({TIMEOUT, CONNECTION, "no_leader", "task_running", "plan_outdated"})

@@ -23,7 +23,7 @@ from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.serving.long_responses import respond_if_short
-from broker.serving.offline import needs_all_brokers, offline_brokers, unreachable_brokers
+from broker.serving.offline import gone_for_client, offline_brokers
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
@@ -77,7 +77,7 @@ class MetadataHandler:
         close_if_cut_off(self._services.broker, request)
         connection = request.connection
         rights = self._services.authorizer.rights(connection)
-        unreachable = frozenset[int]() if needs_all_brokers(self._services.broker, request) else unreachable_brokers(self._services.broker)
+        unreachable = gone_for_client(self._services.broker, request)
         key = (request.api_version, connection.local_host, connection.local_port, rights, unreachable, bytes(request.buffer[request.position :]))
         answer = self._cached(key)
         if answer is not None:
@@ -208,7 +208,7 @@ class MetadataHandler:
         services = self._services
         version = request.api_version
         topics = TopicsWriter(version)
-        offline = () if needs_all_brokers(services.broker, request) else offline_brokers(services.broker)
+        offline = offline_brokers(services.broker, gone_for_client(services.broker, request))
         listed = {node: broker for node, broker in services.brokers(request).items() if node not in offline}
         online = frozenset(listed)
         found: Iterable[TopicImage | _Refused]

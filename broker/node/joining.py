@@ -28,8 +28,10 @@ from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import METHOD_SUBMIT
 from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error
 from broker.metadata.planning.reconciler import meta_lacks_voters
+from broker.metadata.planning.redundancy import SAFE_REPLICAS
 from broker.metadata.replication.group import why_unusable
 from broker.metadata.replication.membership import own_replica
+from broker.node.health.voters import seeds_not_joined
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
@@ -243,14 +245,16 @@ class Joining:
     async def wait_for_votes(self, member: Member) -> None:
         """At its first start, wait until `__meta` has its voters, so that a new cluster whose nodes are ready survives the loss of one.
 
-        The wait is limited, because a vote may be meant for a broker that is down.
+        The wait is limited, because a seed may be down, or may be started only when this node is ready. Health then says what is missing.
         """
         clock, group = self._base.clock, member.meta_group
         end_ms = clock.now_ms() + VOTES_WAIT_MS
         while self._is_new and clock.now_ms() < end_ms:
             membership = group.core.membership
             is_changing = bool(membership.voters_outgoing) or group.changing_membership
-            if not is_changing and not meta_lacks_voters(self._base.image(), len(membership.voters)):
+            image = self._base.image()
+            awaits_seeds = len(membership.voters) < SAFE_REPLICAS and seeds_not_joined(image, self._base.links.seeds)
+            if not is_changing and not awaits_seeds and not meta_lacks_voters(image, len(membership.voters)):
                 return
             self._progress.reasons = ("the metadata does not have all its voters yet",)
             await self._pause(RETRY_S)

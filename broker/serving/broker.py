@@ -54,6 +54,9 @@ class Administration(Protocol):
     def alive(self) -> frozenset[int]:
         """Ids of the reachable brokers, this one included."""
 
+    def silent_ms(self, node: int) -> int:
+        """How long ago the broker has last responded to this one; at most the time since this one has started."""
+
     def transfer_leader(self, group: GroupId, leader: int, target: int) -> None:
         """Ask broker `leader` to transfer the group's leadership to broker `target`. The result shows in the leader table."""
 

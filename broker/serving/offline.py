@@ -5,6 +5,7 @@ from __future__ import annotations
 from broker.mirror.connection import CLIENT_ID as MIRROR_CLIENT_ID
 from broker.network.request import Request
 from broker.serving.broker import Broker
+from broker.settings import int_setting
 from broker.settings.broker import REPLICA_SELECTOR
 
 
@@ -13,18 +14,32 @@ def unreachable_brokers(broker: Broker) -> frozenset[int]:
     return frozenset(broker.image.brokers) - broker.administration.alive()
 
 
-def offline_brokers(broker: Broker) -> frozenset[int]:
+def offline_brokers(broker: Broker, unreachable: frozenset[int] | None = None) -> frozenset[int]:
     """The unreachable brokers, except those that lead a partition according to a third node."""
-    return frozenset(node for node in unreachable_brokers(broker) if not broker.leaders.led_by(node))
+    return frozenset(node for node in (unreachable_brokers(broker) if unreachable is None else unreachable) if not broker.leaders.led_by(node))
 
 
-def needs_all_brokers(broker: Broker, request: Request) -> bool:
-    """Some clients fail their requests to a broker that Metadata leaves out, so it does that only for those that would stay with the broker.
+def gone_for_client(broker: Broker, request: Request) -> frozenset[int]:
+    """The unreachable brokers that Metadata may leave out for this client: as in Kafka after `broker.session.timeout.ms`, and for some at once.
+
+    A broker without a controller may be the one that is cut off. Its clients need the addresses of the others.
+    """
+    unreachable = unreachable_brokers(broker)
+    if not unreachable or _stays_with_dead_brokers(broker, request):
+        return unreachable
+    if broker.controller.controller_id < 0:
+        return frozenset()
+    timeout_ms = int_setting(broker.settings, "broker.session.timeout.ms")
+    return frozenset(node for node in unreachable if broker.administration.silent_ms(node) >= timeout_ms)
+
+
+def _stays_with_dead_brokers(broker: Broker, request: Request) -> bool:
+    """Other clients fail their requests to a broker that Metadata leaves out, so a short restart should not remove it for them.
 
     Java's share consumer stays with a dead leader, and a mirror asks each listed broker for its groups.
     Clients other than librdkafka stay with a dead nearest replica.
     """
     software = request.connection.software[0]
     if software == "apache-kafka-java" or request.client_id == MIRROR_CLIENT_ID:
-        return False
-    return software.startswith(("librdkafka", "confluent-kafka")) or not broker.settings.get(REPLICA_SELECTOR)
+        return True
+    return bool(broker.settings.get(REPLICA_SELECTOR)) and not software.startswith(("librdkafka", "confluent-kafka"))

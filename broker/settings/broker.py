@@ -226,7 +226,7 @@ _REPLICATION = (
     _static("controller.quorum.election.timeout.ms", _T.INT, "1000", "Election timeout of the metadata; set in cluster.raft."),
     _static("controller.quorum.fetch.timeout.ms", _T.INT, "2000", "In Kafka, time without a leader after which a controller starts an election."),
     _static("broker.heartbeat.interval.ms", _T.INT, "2000", "In Kafka, interval of a broker's heartbeats to the controller.", _POSITIVE),
-    _static("broker.session.timeout.ms", _T.INT, "9000", "In Kafka, time without a heartbeat after which a broker is fenced.", _POSITIVE),
+    _static("broker.session.timeout.ms", _T.INT, "9000", "Metadata leaves out a broker that has not responded for this long.", _POSITIVE, acts=True),
 )
 
 _FETCH_AND_PRODUCERS = (

@@ -300,6 +300,9 @@ class Controller:
         return _response_decoder.decode(answer)
 
     async def _submit_here(self, request: SubmitRequest, timeout_ms: int) -> SubmitResponse:
+        deadline_ms, roll_call = self._clock.now_ms() + timeout_ms, self._machine.policy.roll_call
+        if request.operation.PLACES and roll_call is not None:
+            await roll_call(timeout_ms // 2)
         future: asyncio.Future[SubmitResponse] = asyncio.get_running_loop().create_future()
 
         def answer(response: SubmitResponse) -> None:
@@ -310,7 +313,7 @@ class Controller:
             request.operation, lambda result, version: answer(SubmitResponse(result, version)), request.request_id, request.principal
         )
         self._machine.submit(pending)
-        self._clock.call_later(timeout_ms, lambda: answer(_NO_ANSWER))
+        self._clock.call_later(max(deadline_ms - self._clock.now_ms(), timeout_ms // 2), lambda: answer(_NO_ANSWER))
         try:
             return await future
         finally:

@@ -5,7 +5,7 @@ Invariant: `image` = base image + `records`, so each operation is validated agai
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -83,6 +83,7 @@ class ControllerPolicy:
     validate_topic_configs: Callable[[Mapping[str, str | None]], dict[str, str]] = settings.validate_topic_configs
     validate_broker_config: Callable[[str, str], object] = settings.validate_broker_config
     available: Callable[[], frozenset[int]] | None = None
+    roll_call: Callable[[int], Awaitable[None]] | None = None  # brings `available` up to date, within so many ms
     broker_settings: Callable[[], Mapping[str, object]] = dict
     keep_deleted_ms: Callable[[], int] = lambda: 0
     wall_time_ms: Callable[[], int] = lambda: 0

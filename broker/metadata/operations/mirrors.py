@@ -153,6 +153,8 @@ class DeleteMirror(OperationBase, frozen=True, omit_defaults=True):
 class FollowTopics(OperationBase, frozen=True, omit_defaults=True):
     """Create copies, or give them the source's partitions and settings. `topics`: each with its id in the source. Returns one result each."""
 
+    PLACES = True
+
     name: str
     topics: tuple[tuple[NewTopic, bytes], ...]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 import msgspec
 
 from broker.metadata.operations.draft import Draft, OperationResult
@@ -9,7 +11,9 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 
 
 class OperationBase(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="type", tag=lambda name: name):
-    """Base of all operations."""
+    """Base of all operations. `PLACES`: it may choose brokers for new partitions."""
+
+    PLACES: ClassVar[bool] = False
 
     def execute(self, draft: Draft) -> OperationResult:
         """Add records to `draft` and return the result. Raises KafkaError, before it has added anything."""

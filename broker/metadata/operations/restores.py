@@ -17,6 +17,8 @@ FEATURE = "The restore of a topic"
 class StartRestore(OperationBase, frozen=True, omit_defaults=True):
     """Create `topic`, and the task that fills it. The result's `value` is the task's id."""
 
+    PLACES = True
+
     topic: NewTopic
     restoration: r.Restoration
     what: str

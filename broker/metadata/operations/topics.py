@@ -67,6 +67,8 @@ class NewTopic(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
+    PLACES = True
+
     topics: tuple[NewTopic, ...]
     validate_only: bool = False
 
@@ -220,6 +222,8 @@ def check_partition_count(topic: TopicImage, count: int) -> None:
 
 
 class CreatePartitions(OperationBase, frozen=True, omit_defaults=True):
+    PLACES = True
+
     topics: tuple[PartitionsSpec, ...]
     validate_only: bool = False
 

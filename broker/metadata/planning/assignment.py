@@ -74,7 +74,8 @@ def place(
     """Return the replicas of `count` new partitions of a topic with the partitions `existing`. The first replica is the preferred leader.
 
     `load` is the cluster's load and is updated. Brokers in `unavailable` become leaders only if all are unavailable, and followers only if no other
-    broker is in an equally good rack. Raises KafkaError(INVALID_REPLICATION_FACTOR).
+    broker is in an equally good rack. A majority of available replicas comes before racks, because the partition gets no leader without it.
+    Raises KafkaError(INVALID_REPLICATION_FACTOR).
     """
     check_replication_factor(replication_factor, len(brokers))
     ids = sorted(brokers)
@@ -100,9 +101,11 @@ def place(
         chosen = [ids[leader]]
         used = {racks[ids[leader]]: 1}
         for _ in range(replication_factor - 1):
+            needs_available = 2 * (sum(broker in unavailable for broker in chosen) + 1) >= replication_factor
             follower = min(
                 (i for i in range(size) if ids[i] not in chosen),
                 key=lambda i: (
+                    needs_available and ids[i] in unavailable,
                     used.get(racks[ids[i]], 0),
                     ids[i] in unavailable,
                     topic.followers(ids[i]),

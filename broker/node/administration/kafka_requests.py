@@ -28,6 +28,11 @@ class Administration:
     def alive(self) -> frozenset[int]:
         return alive_nodes(self._replicas.driver)
 
+    def silent_ms(self, node: int) -> int:
+        driver = self._replicas.driver
+        peer = driver.peers.get(node)
+        return driver.clock.now_ms() - max(driver.started_ms, peer.responded_ms if peer is not None else 0)
+
     def transfer_leader(self, group: GroupId, leader: int, target: int) -> None:
         self._leadership.carry_out(TransferLeader(group, leader, target, "requested by an administrator"))
 

@@ -34,6 +34,7 @@ from broker.node.health.problems import (
     utc,
 )
 from broker.node.health.replacement import Replacement
+from broker.node.health.voters import committed_voters, voters_problem
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks, TaskState
 from broker.node.parts.progress import Progress
@@ -246,7 +247,7 @@ class Health:
         membership = member.meta_group.core.membership
         voters = {node_of(replica) for replica in membership.voters}
         quorum = quorum_problem(voters, self.alive(), self.leader_id()) if voters else None
-        found = [quorum] if quorum is not None else []
+        found = [problem for problem in (quorum, self._missing_voters()) if problem is not None]
         for node, absence in sorted(self.neighbours.absent.items()):
             where = f"node {node} ({base.links.peers.get(node, '')})"
             text = f"{where} has not responded since {utc(absence.since_ms)}" + (f": {absence.why}" if absence.why else "")
@@ -260,6 +261,12 @@ class Health:
         found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
         found += self._differences.problems(base.clock.now_ms())
         return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()
+
+    def _missing_voters(self) -> Problem | None:
+        member, base = self._progress.member, self._base
+        if member is None or self._progress.stage != "ready":  # until then the metadata may be old
+            return None
+        return voters_problem(base.image(), base.links.seeds, committed_voters(member.meta_group.core))
 
     def _partition_problems(self) -> list[Problem]:
         """Computed again only when a broker, an assignment, a leader or an isr has changed."""

@@ -55,6 +55,7 @@ from broker.replicas.ranges import RangeSwitch
 from broker.replicas.reassignment import METHOD_IS_MEMBER, Reassignments
 from broker.replicas.repair import DamagedFiles, Repair
 from broker.replicas.retention import Retention
+from broker.replicas.roll_call import roll_call
 from broker.replicas.scrubbing import Limits, ProgressFile, Scrubbing
 from broker.replicas.slow_cpu import SlowCpu
 from broker.replicas.slow_disk import SlowDisk
@@ -417,6 +418,7 @@ def _policy(base: NodeBase, driver: Driver) -> ControllerPolicy:
         default_partitions=int_setting(base.settings, "num.partitions"),
         default_replication_factor=int_setting(base.settings, "default.replication.factor"),
         available=lambda: alive_nodes(driver),
+        roll_call=partial(roll_call, driver),
         broker_settings=lambda: base.settings,
         keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),
         wall_time_ms=base.wall_time_ms,

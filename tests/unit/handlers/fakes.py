@@ -313,6 +313,7 @@ class FakeAdministration:
     def __init__(self, broker: FakeBroker) -> None:
         self.log_dir = "/data"
         self.running = frozenset({1, 2})
+        self.silence_ms = 0
         self.stuck = False
         self.status: QuorumStatus | None = None
         self.transfers: list[tuple[GroupId, int, int]] = []
@@ -320,6 +321,9 @@ class FakeAdministration:
 
     def alive(self) -> frozenset[int]:
         return self.running
+
+    def silent_ms(self, node: int) -> int:
+        return self.silence_ms
 
     def transfer_leader(self, group: GroupId, leader: int, target: int) -> None:
         self.transfers.append((group, leader, target))

@@ -293,3 +293,15 @@ def test_a_dead_broker_is_hidden_only_from_clients_that_would_stay_with_it(world
         client = world.client()
         client.connection.software = software, "2.16.0"
         assert [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers] == listed
+
+
+@pytest.mark.parametrize("software", ["kafka-python", "librdkafka"])
+def test_a_dead_broker_is_left_out_after_its_session_timeout_unless_this_one_is_cut_off(world, software):
+    world.broker.settings = {**world.broker.settings, "broker.session.timeout.ms": 5_000}
+    world.broker.leaders.led_by = {}.get
+    world.broker.administration.running = frozenset({1})
+    client = world.client()
+    client.connection.software = software, "2.16.0"
+    for silence_ms, controller, listed in ((4_999, 1, [1, 2]), (5_000, 1, [1]), (5_000, -1, [1, 2])):
+        world.broker.administration.silence_ms, world.broker.controller.controller_id = silence_ms, controller
+        assert [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers] == listed

@@ -46,3 +46,10 @@ def test_many_added_partitions_fill_new_brokers_as_far_as_the_others(before: int
     place(brokers(**{f"b{number}": "" for number in range(after)}), load, bytes(16), existing, added, 3)
     for counts in (load.leaders, load.replicas):
         assert len(counts) == after and max(counts.values()) <= 1.05 * min(counts.values())
+
+
+@pytest.mark.parametrize("factor", [1, 2, 3, 4])
+def test_a_majority_of_replicas_is_available_although_racks_are_down(factor: int) -> None:
+    cluster, down = brokers(b1="a", b2="a", b3="a", b4="b", b5="c"), {4, 5}
+    for replicas in place(cluster, BrokerLoad(), bytes(16), (), 12, factor, down):
+        assert len(down.intersection(replicas)) == (factor - 1) // 2, "as many racks as a majority allows"

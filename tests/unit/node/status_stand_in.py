@@ -79,7 +79,7 @@ def node(tmp_path):
         settings=LiveSettings(broker_settings({"replica.lag.time.max.ms": "1000"}), 1),
         image=lambda: node.image,
         leaders=Leaders(),
-        links=SimpleNamespace(own_address="node1:9093", peers={2: "node2:9093", 3: "node3:9093"}, saved_bytes=lambda: 4096),
+        links=SimpleNamespace(own_address="node1:9093", seeds=(), peers={2: "node2:9093", 3: "node3:9093"}, saved_bytes=lambda: 4096),
         directory=str(tmp_path),
         files=files,
         tasks=SimpleNamespace(spawn=None),
@@ -111,6 +111,7 @@ def view_of(node):
 def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     """The same node after it has joined."""
     core = SimpleNamespace(role=role, membership=Membership(frozenset({1, 2, 3}) - learners, learners), replica=1, term=4)
+    core.configuration_index, core.commit_index = 3, 99
     replicas = [
         ReplicaStatus(1, True, 100, 50_000, 50_000),
         ReplicaStatus(2, True, 100, 49_990, 49_990),
