@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -21,10 +20,7 @@ HANDSHAKES_MAX = 64
 
 def certificates(config: TlsConfig) -> Certificates:
     """A client's certificate is one of several logins, so it is never required. Raises TlsError."""
-    found = Certificates(config)
-    if config.checks_clients:
-        found.context.verify_mode = ssl.CERT_OPTIONAL
-    return found
+    return Certificates(config, optional=True)
 
 
 class TlsPort:

@@ -204,6 +204,9 @@ if sys.platform == "win32":
 
         return shutil.disk_usage(native_path(path)).free
 
+    def inodes(path: str) -> tuple[int, int]:
+        return 0, 0
+
     def physical_memory_bytes() -> int:
         import psutil
 
@@ -322,6 +325,11 @@ else:
     def free_bytes(path: str) -> int:
         status = os.statvfs(path)
         return status.f_bavail * status.f_frsize
+
+    def inodes(path: str) -> tuple[int, int]:
+        """The free inodes of a disk, and all. Both are 0 if its file system has no such limit."""
+        status = os.statvfs(path)
+        return status.f_favail, status.f_files
 
     def physical_memory_bytes() -> int:
         return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")

@@ -2,11 +2,37 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 
 from broker.config import KeyStores, TlsConfig
 from chronik._base.pem import read_pem
 from chronik._kafka.security.key_stores import certificates_in, read_store, use_key, use_trust, with_lines
+
+
+def file_versions(config: TlsConfig) -> list[tuple[int, ...]]:
+    """What changes when the certificate, its key or the authorities are replaced."""
+    found: list[tuple[int, ...]] = []
+    for path in filter(None, (config.cert_file, config.key_file, config.ca_file)):
+        try:
+            state = os.stat(path)
+            found.append((state.st_mtime_ns, state.st_ctime_ns, state.st_ino, state.st_size))
+        except OSError:
+            found.append(())
+    return found
+
+
+def load_files(context: ssl.SSLContext, config: TlsConfig) -> None:
+    """Load the certificate and its key. If there are authorities, ask the other side for a certificate. Raises OSError or ValueError."""
+    if config.stores is not None:
+        load_key(context, config, config.stores)
+        if config.checks_clients:
+            load_trust(context, config, config.stores)
+        return
+    context.load_cert_chain(config.cert_file, config.key_file or None, password=lambda: b"")  # without it, Python would ask on the terminal
+    if config.ca_file:
+        context.load_verify_locations(config.ca_file)
+        context.verify_mode = ssl.CERT_REQUIRED
 
 
 def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:

@@ -45,6 +45,8 @@ class Transport(Network, Protocol):
 
     def saved_bytes(self) -> int: ...
 
+    def why_refused(self, address: str) -> str: ...
+
     async def call(self, node: int | str, method: str, payload: bytes, timeout_ms: int | None = None) -> bytes: ...
 
 
@@ -84,22 +86,20 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
         found |= {"login": (peers.user, peers.password) if uses else None, "passwords": peers.passwords}
     if network.tls is None:
         return found
-    import grpc
-
-    from broker.io.key_stores import as_pem
+    from broker.io.node_tls import NodeCertificates
     from broker.security.node_certificates import certificate_refusal, name_in
+    from raft.transport.tls import server_credentials
 
-    authorities, key, certificate = as_pem(network.tls)
-    needed = network.needs_certificates
-    refusal = peers and certificate_refusal(peers, certificate)
+    current = NodeCertificates(network.tls).current
+    refusal = peers and certificate_refusal(peers, current().chain)
     if peers is not None and peers.principal_rules and refusal is None:  # the trust store may be a copy of that for clients
         logger.warning(
             "ACLs do not protect the Raft port: whoever has a certificate of its trust store can join as a node, because this node is no super user; "
             "if clients have such certificates, add the users of all nodes to super.users"
         )
     return found | {
-        "channel_credentials": grpc.ssl_channel_credentials(authorities or None, key, certificate) if uses else None,
-        "server_credentials": grpc.ssl_server_credentials([(key, certificate)], authorities if needed else None, require_client_auth=needed),
+        "channel_pem": current if uses else None,
+        "server_credentials": server_credentials(current, network.needs_certificates),
         "certificate_refusal": refusal,
         "name_in_certificate": None if network.tls.verifies_hosts else name_in,
     }
@@ -217,14 +217,13 @@ class Links:
 
     async def why_unreachable(self, address: str) -> str:
         """Try to connect to "host:port"; explain why no node responds there."""
-        port = address.rpartition(":")[2]
-        wrong = f"port {port} is open, but no node answers there; use the port of its node_addr, not that of Kafka clients or the admin API"
-        return await self._why(address, wrong)
+        from raft.transport.refusals import NO_NODE
+
+        return await self._why(address, NO_NODE)
 
     async def why_silent(self, address: str) -> str:
         """Like `why_unreachable`, for a node that has answered there before."""
-        port = address.rpartition(":")[2]
-        return await self._why(address, f"port {port} is open, but the node does not answer; its process is paused, overloaded or starting")
+        return await self._why(address, "the node does not answer; its process is paused, overloaded or starting")
 
     async def _why(self, address: str, if_open: str) -> str:
         from raft.transport.client import probe
@@ -232,7 +231,8 @@ class Links:
         host, _, port = address.rpartition(":")
         trouble = await probe(address, self._config.network.connect_timeout_ms)
         if not trouble:
-            return if_open
+            refusal = self._network.why_refused(address) if self._network is not None else ""
+            return f"port {port} is open, but {refusal or if_open}"
         if trouble == "refused":
             return f"port {port} is closed (ConnectionRefused); the node is not running, or its node_addr has another port"
         if trouble.startswith("gaierror"):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -16,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from broker.config import TlsConfig
-from broker.io.key_stores import load_key, load_trust
+from broker.io.key_stores import file_versions, load_files
 from broker.network.alerts import handshake_socket, send_alerts
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
@@ -36,17 +35,10 @@ _RECORD_BYTES_MAX = 5 + 16 * 1024
 _HANDSHAKE, _WAIT_S = 22, 0.1
 
 
-def _load(context: ssl.SSLContext, config: TlsConfig) -> None:
-    if config.stores is not None:
-        load_key(context, config, config.stores)
-        return
-    context.load_cert_chain(config.cert_file, config.key_file or None, password=lambda: b"")  # without it, Python would ask on the terminal
-
-
 def why_unusable(config: TlsConfig) -> str:
-    """Why a port would not take the certificate and key that are in the files now; "" if it would."""
+    """Why a port would not take what is in the files now; "" if it would."""
     try:
-        _load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config)
+        load_files(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config)
     except (OSError, ValueError) as error:
         return str(_explain(config, error))
     return ""
@@ -61,51 +53,41 @@ def _explain(config: TlsConfig, error: Exception) -> TlsError:
 
 
 class Certificates:
-    """`context` is for all connections. Raises TlsError if the files cannot be used."""
+    """`context` is for the next connection. `optional`: a client needs no certificate. Raises TlsError if the files cannot be used."""
 
-    def __init__(self, config: TlsConfig) -> None:
+    def __init__(self, config: TlsConfig, optional: bool = False) -> None:
         self._config = config
-        self.context = tls_context(server=True)
-        send_alerts(self.context)
-        self._seen = self._versions()
+        self._optional = optional
+        self._seen = file_versions(config)
+        self.context = self._new_context()
+
+    def _new_context(self) -> ssl.SSLContext:
+        config, context = self._config, tls_context(server=True)
+        send_alerts(context)
         try:
-            _load(self.context, config)
+            load_files(context, config)
             if "TLSv1.2" not in config.versions:
-                self.context.minimum_version = ssl.TLSVersion.TLSv1_3
+                context.minimum_version = ssl.TLSVersion.TLSv1_3
             if "TLSv1.3" not in config.versions:
-                self.context.maximum_version = ssl.TLSVersion.TLSv1_2
+                context.maximum_version = ssl.TLSVersion.TLSv1_2
             if config.ciphers:
-                self.context.set_ciphers(config.ciphers)
-            if config.stores is not None and config.checks_clients:
-                load_trust(self.context, config, config.stores)
-            elif config.ca_file:
-                self.context.load_verify_locations(config.ca_file)
-                self.context.verify_mode = ssl.CERT_REQUIRED
+                context.set_ciphers(config.ciphers)
         except (OSError, ValueError) as error:
             raise _explain(config, error) from error
-
-    def _versions(self) -> list[tuple[int, int]]:
-        """What changes when a file is replaced."""
-        found = []
-        for path in (self._config.cert_file, self._config.key_file):
-            try:
-                state = os.stat(path) if path else None
-            except OSError:
-                state = None
-            found.append((state.st_mtime_ns, state.st_ino) if state is not None else (0, 0))
-        return found
+        if self._optional and config.checks_clients:
+            context.verify_mode = ssl.CERT_OPTIONAL
+        return context
 
     def refresh(self) -> None:
         """Use replaced files. Invalid ones, such as a new certificate whose key has not arrived yet, are tried again when they change."""
-        now = self._versions()
+        now = file_versions(self._config)
         if now == self._seen:
             return
         self._seen = now
         try:
-            _load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self._config)  # a failure would leave `context` with half of them
-            _load(self.context, self._config)
-        except (OSError, ValueError) as error:
-            log.warning("%s; new connections still get the old certificate", _explain(self._config, error))
+            self.context = self._new_context()
+        except TlsError as error:
+            log.warning("%s; new connections still get the old certificate", error)
         else:
             log.info("new connections get the new certificate in %s", self._config.cert_file)
 

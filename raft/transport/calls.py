@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 
@@ -33,6 +33,7 @@ from raft.transport.options import (
 )
 from raft.transport.protobuf import cluster_classes, parse
 from raft.transport.registry import Registry, outdated_text
+from raft.transport.tls import Pem
 
 logger = logging.getLogger("chronik_cluster")
 
@@ -104,6 +105,14 @@ class CallServer:
         return bytes(answer.SerializeToString())
 
 
+class _Open(NamedTuple):
+    """A channel. It reconnects with the certificates that it was opened with, `pem`."""
+
+    channel: grpc.aio.Channel
+    login: ChannelLogin
+    pem: Pem | None
+
+
 class CallClient:
     """One channel per address, opened at the first call. Above CHANNELS_MAX the least recently used one is closed."""
 
@@ -112,7 +121,7 @@ class CallClient:
     def __init__(self, registry: Registry, config: NetworkConfig) -> None:
         self._registry = registry
         self._config = config
-        self._channels: OrderedDict[str, tuple[grpc.aio.Channel, ChannelLogin]] = OrderedDict()
+        self._channels: OrderedDict[str, _Open] = OrderedDict()
 
     async def call(self, address: str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         """Return the payload of the response. Raises RemoteError for an error response, UnreachableError if there is none."""
@@ -121,17 +130,20 @@ class CallClient:
         request = classes.CallRequest(
             method=method, sender=identity.node, cluster_id=identity.cluster_id, incarnation=identity.incarnation, payload=payload
         ).SerializeToString()
-        channel, login = await self._channel(address)
+        opened = await self._channel(address)
+        channel, login, _ = opened
         call = channel.unary_unary(CALL_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)
         try:
             data = await (call(request, timeout=timeout_ms / 1000) if self._config.login is None else _logged_in(call, request, login, timeout_ms))
         except TimeoutError:
             raise UnreachableError(f"{address} did not respond to {method} within {timeout_ms} ms", unknown=True) from None
         except grpc.aio.AioRpcError as error:
-            if self._config.name_in_certificate and error.code() is grpc.StatusCode.UNAVAILABLE and self._channels.get(address) == (channel, login):
-                del self._channels[address]  # the node may return with another name in its certificate
+            self._registry.failures[address] = f"{error.code().name}: {error.details()}"
+            if error.code() is grpc.StatusCode.UNAVAILABLE and self._channels.get(address) is opened and self._is_outdated(opened):
+                del self._channels[address]
                 await channel.close(self._config.request_timeout_ms / 1000)
             raise _translated(error, address, method, timeout_ms) from None
+        self._registry.failures.pop(address, None)
         try:
             answer = parse(classes.CallResponse, data)
         except ValueError as error:
@@ -145,18 +157,26 @@ class CallClient:
     async def close(self) -> None:
         channels = list(self._channels.values())
         self._channels.clear()
-        await asyncio.gather(*(channel.close(None) for channel, _ in channels))
+        await asyncio.gather(*(opened.channel.close(None) for opened in channels))
 
-    async def _channel(self, address: str) -> tuple[grpc.aio.Channel, ChannelLogin]:
+    def _is_outdated(self, opened: _Open) -> bool:
+        """Whether our certificates are renewed, or the other node may return with another name in its own."""
+        return self._config.name_in_certificate is not None or opened.pem != self._pem()
+
+    def _pem(self) -> Pem | None:
+        return self._config.channel_pem() if self._config.channel_pem is not None else None
+
+    async def _channel(self, address: str) -> _Open:
         found = self._channels.get(address)
         if found is None:
+            pem = self._pem()
             channel = await open_channel(address, self._config)
-            found = self._channels.setdefault(address, (channel, ChannelLogin(channel, self._config)))
-            if found[0] is not channel:  # another call was faster
+            found = self._channels.setdefault(address, _Open(channel, ChannelLogin(channel, self._config), pem))
+            if found.channel is not channel:  # another call was faster
                 await channel.close(None)
             if len(self._channels) > CHANNELS_MAX:
-                _, (oldest, _) = self._channels.popitem(last=False)
-                await oldest.close(self._config.request_timeout_ms / 1000)
+                _, oldest = self._channels.popitem(last=False)
+                await oldest.channel.close(self._config.request_timeout_ms / 1000)
         else:
             self._channels.move_to_end(address)
         return found

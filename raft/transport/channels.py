@@ -9,12 +9,13 @@ import grpc
 
 from chronik._base.address import split_address
 from raft.transport.options import NetworkConfig, UnreachableError, channel_options
+from raft.transport.tls import channel_credentials
 
 
 async def open_channel(address: str, config: NetworkConfig) -> grpc.aio.Channel:
     """A channel that connects at its first call. Raises UnreachableError, only with `name_in_certificate`."""
     options = channel_options(config)
-    if config.channel_credentials is None:
+    if config.channel_pem is None:
         return grpc.aio.insecure_channel(address, options=options)
     if config.name_in_certificate is not None:
         # gRPC always compares a name, so it gets the one that the peer shows. It still verifies the chain.
@@ -22,7 +23,7 @@ async def open_channel(address: str, config: NetworkConfig) -> grpc.aio.Channel:
             options.append(("grpc.ssl_target_name_override", config.name_in_certificate(await _certificate(address, config.connect_timeout_ms))))
         except (OSError, ValueError) as error:
             raise UnreachableError(f"{address} has shown no usable certificate: {error!r}", unknown=False) from None
-    return grpc.aio.secure_channel(address, config.channel_credentials, options=options)
+    return grpc.aio.secure_channel(address, channel_credentials(config.channel_pem()), options=options)
 
 
 async def _certificate(address: str, timeout_ms: int) -> bytes:

@@ -106,6 +106,8 @@ class PeerLink:
     def _complain(self, trouble: str) -> None:
         """Log that the peer is unreachable, once per reason and not per attempt."""
         text = "ConnectionRefused" if trouble == "refused" else trouble
+        if self._lane == Lane.CONTROL:
+            self._registry.failures[self._address] = text
         if text != self._complaint:
             self._complaint = text
             if self._lane == Lane.CONTROL:  # the other lane has the same problem
@@ -137,6 +139,7 @@ class PeerLink:
             self._registry.observe(self._peer, incarnation)
             session = Session(self._peer, self._lane, True, incarnation, self._config.queue_bytes(self._lane))
             self._complaint = ""
+            self._registry.failures.pop(self._address, None)
             self._registry.opened(session)
             reason = await session.run(call.read, self._writer(call.write, answer), self._registry.receiver(session))
             self._registry.closed(session)

@@ -26,6 +26,7 @@ from raft.transport.introspection import SERVICES, Introspection
 from raft.transport.mixed_port import LOOPBACK, MixedPort
 from raft.transport.options import NetworkConfig, TransportError, UnreachableError, same_bytes, server_options
 from raft.transport.poller import start_poller, stop_poller
+from raft.transport.refusals import explain
 from raft.transport.registry import Registry
 from raft.transport.services import RaftInspector, UnaryServices
 from raft.transport.snapshot import SnapshotReceiver, SnapshotService, SnapshotSource, chunk_limit_bytes
@@ -242,6 +243,10 @@ class GrpcNetwork:
     def saved_bytes(self) -> int:
         """The bytes that compression has saved in the messages that this node has sent."""
         return self._registry.saved_bytes
+
+    def why_refused(self, address: str) -> str:
+        """Why the last session or call to "host:port" has failed, if one side has refused the other; otherwise an empty text."""
+        return explain(self._registry.failures.get(address, ""), self._config.channel_pem is not None)
 
     def _dial(self) -> None:
         registry = self._registry

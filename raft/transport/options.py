@@ -10,6 +10,7 @@ import grpc
 
 from chronik._base.address import AddressError
 from raft.api import Lane
+from raft.transport.tls import Pem
 
 MESSAGE_SIZE_MAX_BYTES = 81 << 20
 """Largest message that grpc accepts. Enough for a single entry of 64 MiB; the driver keeps other messages smaller."""
@@ -83,7 +84,7 @@ class NetworkConfig:
     data_queue_bytes: int = 64 << 20
     control_queue_bytes: int = 8 << 20
     compresses: bool = False  # the requests of our data sessions
-    channel_credentials: grpc.ChannelCredentials | None = None
+    channel_pem: Callable[[], Pem] | None = None  # the current certificates, if this node connects with TLS
     server_credentials: grpc.ServerCredentials | None = None
     accepts_plain: bool = False  # in spite of `server_credentials`, `passwords` and `certificate_refusal`
     login: tuple[str, str] | None = field(default=None, repr=False)  # user and password of this node

@@ -32,7 +32,19 @@ def outdated_text(node: int) -> str:
 class Registry:
     """`fatal(error)` is called with errors that no peer has caused."""
 
-    __slots__ = ("_incarnations", "_refused", "fatal", "handler", "identity", "incoming", "outgoing", "removed", "saved_bytes", "stopping")
+    __slots__ = (
+        "_incarnations",
+        "_refused",
+        "failures",
+        "fatal",
+        "handler",
+        "identity",
+        "incoming",
+        "outgoing",
+        "removed",
+        "saved_bytes",
+        "stopping",
+    )
 
     def __init__(self, identity: NodeIdentity, fatal: Callable[[BaseException], None]) -> None:
         self.identity = identity
@@ -40,6 +52,7 @@ class Registry:
         self.handler: NetworkHandler | None = None
         self.removed: frozenset[int] = frozenset()
         self.stopping = False
+        self.failures: dict[str, str] = {}  # by address: why the last attempt to open a session or to call has failed
         self.saved_bytes = 0  # by compression, in all sessions since the start
         self.outgoing: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
         self.incoming: tuple[dict[int, Session], dict[int, Session]] = ({}, {})

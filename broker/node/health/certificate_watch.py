@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from broker.config import NodeConfig, TlsConfig
+from broker.io.key_stores import certificates_of, file_versions
 from broker.io.tasks import OneAtATime, Spawn
 from broker.network.tls import why_unusable
 from broker.node.health.problems import DEGRADED, Problem, utc
@@ -21,13 +21,12 @@ NOTICE_SHARE = 0.2
 
 @dataclass
 class _Watched:
-    """`reloaded`: its port uses a replaced file without a restart. `seen`: the version of the file that was read."""
+    """The certificate of a port, or with `trust` its authorities. `seen`: the version of the files that were read."""
 
     name: str
     tls: TlsConfig
     trust: bool = False
-    reloaded: bool = False
-    seen: list[tuple[int, int]] | None = None
+    seen: list[tuple[int, ...]] | None = None
     unusable: str = ""
     warn_ms: int = 0
     end_ms: int = 0
@@ -36,10 +35,7 @@ class _Watched:
         """Of several authorities the last to end counts, because old ones stay in bundles. Raises OSError or ValueError."""
         from cryptography import x509  # slow to import
 
-        from broker.io.key_stores import certificates_of
-
-        paths = filter(os.path.exists, (self.tls.cert_file, self.tls.key_file) if self.reloaded else ())
-        version = [(file.st_mtime_ns, file.st_ino) for file in map(os.stat, paths)]
+        version = file_versions(self.tls)
         if version == self.seen:
             return
         self.unusable = why_unusable(self.tls) if self.seen is not None else ""
@@ -56,7 +52,7 @@ class _Watched:
 
 
 class CertificateWatch:
-    """Reads on a thread. What a port loads only at the start is read once, so a renewed file does not hide the old certificate."""
+    """Reads on a thread."""
 
     def __init__(self, config: NodeConfig, spawn: Spawn) -> None:
         self._node_id = config.node_id
@@ -64,14 +60,14 @@ class CertificateWatch:
         self._reading = OneAtATime(spawn)
         self._watched: list[_Watched] = []
         for via in config.open_listeners:
-            self._add(f"listener {via.name}" if via.name else "the Kafka port", via.tls, reloads=True)
-        self._add("the admin port", config.admin.tls, reloads=True)
+            self._add(f"listener {via.name}" if via.name else "the Kafka port", via.tls)
+        self._add("the admin port", config.admin.tls)
         if config.cluster_enabled:
-            self._add("the Raft port", config.network.tls, reloads=False)
+            self._add("the Raft port", config.network.tls)
 
-    def _add(self, port: str, tls: TlsConfig | None, reloads: bool) -> None:
+    def _add(self, port: str, tls: TlsConfig | None) -> None:
         if tls is not None:
-            self._watched.append(_Watched(f"the certificate of {port}", tls, reloaded=reloads and bool(tls.cert_file)))
+            self._watched.append(_Watched(f"the certificate of {port}", tls))
             if tls.checks_clients:
                 self._watched.append(_Watched(f"the authority that {port} trusts", tls, trust=True))
 
@@ -89,11 +85,12 @@ class CertificateWatch:
     def problems(self, wall_ms: int) -> list[Problem]:
         found = []
         for one in self._watched:
-            if one.unusable:
+            if one.unusable and not one.trust:  # the files of a port are renewed together
                 reason = f"{one.name} was replaced, but the old one stays in use: {one.unusable}"
                 found.append(Problem("certificate_unusable", DEGRADED, reason, "correct the files; the node cannot start with them", self._node_id))
             if one.end_ms and wall_ms >= one.warn_ms:
                 reason = f"{one.name} {'expires' if wall_ms < one.end_ms else 'expired'} at {utc(one.end_ms)}; after that, new connections fail"
-                action = "renew it" if one.reloaded else "renew it, and restart the node"
+                is_in_file = one.tls.ca_file if one.trust else one.tls.cert_file
+                action = "renew its file" if is_in_file else "renew it in the settings, and restart the node"
                 found.append(Problem("certificate_expiring", DEGRADED, reason, f"{action} (docs/guides/tls.md)", self._node_id))
         return found

@@ -10,7 +10,8 @@ from functools import partial
 
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import OneAtATime, Spawn
-from broker.node.health.problems import DEGRADED, Problem, disk_problem, of_other_disk
+from broker.node.health.problems import DEGRADED, UNHEALTHY, Problem, disk_problem, inode_problem, of_other_disk
+from wal import system
 from wal.api import WalStore
 from wal.disks import Disks, Space
 
@@ -27,6 +28,7 @@ class DiskWatch:
     def __init__(self, disks: Disks, store: WalStore, slowest_flush: RecentMaximum, spawn: Spawn) -> None:
         self._disks = disks
         self._others: list[tuple[Space, int]] = []  # with the size of each disk
+        self._inodes: dict[str, tuple[int, int]] = {}  # free and total, by a path on each disk
         self._store = store
         self._slowest_flush = slowest_flush
         self._next_ms = 0
@@ -43,6 +45,8 @@ class DiskWatch:
             self.total_bytes = shutil.disk_usage(segments.path).total
             others = (space for space in rest if os.stat(space.path).st_dev != os.stat(segments.path).st_dev)
             self._others = [(space, shutil.disk_usage(space.path).total) for space in others]
+            paths = (segments.path, *(space.path for space, _ in self._others))
+            self._inodes = {path: system.inodes(path) for path in paths}
         except OSError as error:
             self._error = f"the data directory is not readable: {error}"
         else:
@@ -60,6 +64,7 @@ class DiskWatch:
         if self._error:
             found.append(Problem("disk_failed", DEGRADED, self._error, "check the disk and the mounts of this machine"))
         found += self._space_problems()
+        found += filter(None, (inode_problem(path, *counts) for path, counts in self._inodes.items()))
         finished_ms = self._slowest_flush.get()[0]
         slowest_ms = max(flushing_ms, finished_ms if finished_ms >= pause_ms + SLOW_MS else 0)
         if slowest_ms >= SLOW_MS:
@@ -73,6 +78,13 @@ class DiskWatch:
         for space, total_bytes in measured:
             needed_bytes = max(self._store.space_needed_bytes - space.credit_bytes, 0)
             is_full = self._store.disk_full and space is tightest
+            if is_full and space.free_bytes >= needed_bytes and (exhausted := self._without_inodes()):
+                yield Problem("disk_full", UNHEALTHY, f"the disk of {exhausted} has no inodes left: records are refused", "see inodes_short")
+                continue
             problem = disk_problem(space.path, space.free_bytes, total_bytes, needed_bytes, is_full)
             if problem is not None:
                 yield problem if space.path == self._disks.segments else of_other_disk(problem, space.path)
+
+    def _without_inodes(self) -> str:
+        """A path on such a disk, "" if there is none."""
+        return next((path for path, (free, total) in self._inodes.items() if total and not free), "")

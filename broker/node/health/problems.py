@@ -21,6 +21,7 @@ from wal.troubles import Troubles
 MIB = 1 << 20
 DEGRADED, UNHEALTHY = "degraded", "unhealthy"
 DISK_NEARLY_FULL_BYTES_MAX = 5 << 30
+INODES_NEARLY_OUT_MAX = 10_000
 NAMES_MAX = 5
 FULL_SHARE = 0.99
 """A coordinator refuses what does not fit, so its state stays a little below its limit."""
@@ -83,6 +84,15 @@ def disk_problem(directory: str, free_bytes: int, total_bytes: int, needed_bytes
             "disk_nearly_full", DEGRADED, f"the disk is nearly full: {room}; records are refused below {-(-needed_bytes // MIB)} MiB", action
         )
     return None
+
+
+def inode_problem(directory: str, free: int, total: int) -> Problem | None:
+    """A disk without inodes is full, whatever space it has. `total` 0: its file system has no such limit."""
+    if free >= min(total // 20, INODES_NEARLY_OUT_MAX):
+        return None
+    effect = "no file can be created, so new segments, partitions and checkpoints fail" if not free else "without any, no file can be created"
+    text = f"the disk of {directory} has {free} of its {total} inodes left; {effect}"
+    return Problem("inodes_short", DEGRADED, text, "delete small files or topics on that disk, or make it larger; df -i shows the inodes")
 
 
 def of_other_disk(problem: Problem, path: str) -> Problem:

@@ -85,6 +85,9 @@ class SimTransport(Port):
     def serve(self, method: str, handler: Any, open_to_joiners: bool = False) -> None:
         self.server.serve(method, handler, open_to_joiners)
 
+    def why_refused(self, address: str) -> str:
+        return ""
+
     def saved_bytes(self) -> int:
         return 0
 

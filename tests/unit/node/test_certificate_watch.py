@@ -31,7 +31,7 @@ def test_the_notice_fits_the_lifetime(tmp_path, days, quiet, warned):
     assert "the authority that the Raft port trusts expired" in reasons(watch, 8_000)
 
 
-def test_a_renewed_file_ends_the_warning_only_where_it_is_used(tmp_path):
+def test_a_renewed_file_ends_the_warning(tmp_path):
     authority = make_authority(tmp_path)
     certificate, _ = make_certificate(authority, "node")
     expire(authority, certificate)
@@ -39,9 +39,9 @@ def test_a_renewed_file_ends_the_warning_only_where_it_is_used(tmp_path):
     watch = watching(tmp_path, TlsConfig(str(store), stores=KeyStores(password="hush")))
     assert len(reasons(watch)) == 2
     store.write_text("half")
-    assert len(reasons(watch)) == 3
+    assert len(reasons(watch)) == 4
     make_pkcs12(make_certificate(authority, "new")[0], "hush").replace(store)
-    assert reasons(watch) == ["the certificate of the Raft port expired"]
+    assert reasons(watch) == []
 
 
 def test_a_renewed_certificate_counts_only_with_its_key(tmp_path):
@@ -51,6 +51,6 @@ def test_a_renewed_certificate_counts_only_with_its_key(tmp_path):
     watch = watching(tmp_path, TlsConfig(str(certificate), str(key)))
     expired = reasons(watch)
     new.replace(certificate)
-    assert "the old one stays in use" in reasons(watch)[0] and reasons(watch)[1:] == expired
+    assert "the old one stays in use" in reasons(watch)[0] and reasons(watch)[1::2] == expired
     new_key.replace(key)
-    assert reasons(watch) == ["the certificate of the Raft port expired"]
+    assert reasons(watch) == []

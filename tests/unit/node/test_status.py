@@ -265,3 +265,15 @@ def test_a_full_disk_without_segments_has_its_own_code(tmp_path, second_disk):
     (problem,) = watch.problems(0, 0)
     assert (problem.code, watch.free_bytes) == ("other_disk_full", 1 << 40)
     assert "until 128 MiB are free" in problem.reason and problem.reason.endswith("journal")
+
+
+@pytest.mark.parametrize(
+    ("free", "total", "full", "found"),
+    [(0, 0, False, []), (10_000, 10**6, False, []), (49, 1000, False, ["inodes_short"]), (0, 1000, True, ["disk_full", "inodes_short"])],
+)
+def test_inodes_that_run_out_are_named(node, monkeypatch, free, total, full, found):
+    monkeypatch.setattr("wal.system.inodes", lambda path: (free, total))
+    node.base.store.disk_full = full
+    problems = view_of(node).health()[1]["problems"]
+    assert [problem["code"] for problem in problems if "inodes" in problem["reason"]] == found
+    assert not any("MiB" in problem["reason"] for problem in problems)

@@ -1,0 +1,51 @@
+"""Certificates between nodes are renewed while the nodes run, also after they have expired."""
+
+import json
+
+import pytest
+
+from tests.certificates import expire, make_authority, make_certificate
+from tests.processes import ProcessCluster, wait_until
+
+
+def reasons(node):
+    try:
+        return " ".join(json.loads(node.get("/health")[1]).get("reasons", ()))
+    except OSError:
+        return "it does not answer"
+
+
+def all_reachable(cluster):
+    return all(one["reachable"] for node in cluster.nodes.values() for one in json.loads(node.get("/admin/cluster/members")[1]))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_an_expired_certificate_is_named_and_a_new_authority_needs_no_restart(tmp_path):
+    old, new = make_authority(tmp_path / "old"), make_authority(tmp_path / "new", "new")
+    trusted = tmp_path / "trusted.pem"
+    trusted.write_bytes(old.read_bytes())
+    cluster = ProcessCluster(tmp_path)
+    files = {number: make_certificate(old, f"node{number}") for number in cluster.nodes}
+    for number, node in cluster.nodes.items():
+        paths = {"CERT": files[number][0], "KEY": files[number][1], "CA": trusted}
+        node.environment = node.environment | {f"CHRONIK_CLUSTER_NETWORK_TLS_{name}_FILE": str(path) for name, path in paths.items()}
+    with cluster:
+        first, second, third = cluster.nodes.values()
+        third.terminate()
+        expire(old, files[3][0])
+        third.start()
+        wait_until("the cause on another node", lambda: "this node refuses its certificate" in reasons(first), 60)
+        wait_until("the cause on the node itself", lambda: "it ends the TLS handshake" in reasons(third), 60)
+
+        trusted.write_bytes(new.read_bytes())
+        for number in cluster.nodes:
+            for renewed, path in zip(make_certificate(new, f"node{number}"), files[number], strict=True):
+                renewed.replace(path)
+        third.wait_ready()
+        second.kill()  # its connections were still those of the old certificates
+        second.start()
+        second.wait_ready()
+        wait_until("all nodes to reach each other", lambda: all_reachable(cluster), 60)
+        wait_until("the end of the warning", lambda: "expired" not in reasons(third), 60)
+        assert cluster.surprises() == []
