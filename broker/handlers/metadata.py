@@ -23,7 +23,7 @@ from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.serving.long_responses import respond_if_short
-from broker.serving.offline import gone_for_client, offline_brokers
+from broker.serving.offline import controller_for_clients, gone_for_client, offline_brokers
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
@@ -126,7 +126,7 @@ class MetadataHandler:
 
     def _cached(self, key: CacheKey) -> bytes | None:
         broker = self._services.broker
-        state = (broker.image.version, broker.leaders.version, broker.controller.controller_id)
+        state = (broker.image.version, broker.leaders.version, controller_for_clients(broker))
         if state != self._state:
             self._state = state
             self._clear()
@@ -229,8 +229,7 @@ class MetadataHandler:
         for broker in listed.values():
             host, port = services.address(broker, request)
             brokers.append(MetadataResponseBroker(node_id=broker.node_id, host=host, port=port, rack=broker.rack))
-        # Every broker accepts changes, so this one stands in during an election. After -1, librdkafka would wait without asking again.
-        candidates = services.broker.controller.controller_id, services.broker.node_id
+        candidates = controller_for_clients(services.broker), services.broker.node_id
         response = MetadataResponse(
             brokers=brokers,
             cluster_id=image.cluster_id or None,

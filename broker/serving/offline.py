@@ -19,6 +19,15 @@ def offline_brokers(broker: Broker, unreachable: frozenset[int] | None = None) -
     return frozenset(node for node in (unreachable_brokers(broker) if unreachable is None else unreachable) if not broker.leaders.led_by(node))
 
 
+def controller_for_clients(broker: Broker) -> int:
+    """Every broker accepts changes, so this one stands in for a controller that is unknown or does not respond.
+
+    librdkafka would wait for a dead controller, or for none, without asking again.
+    """
+    controller = broker.controller.controller_id
+    return controller if controller in broker.administration.alive() else broker.node_id
+
+
 def gone_for_client(broker: Broker, request: Request) -> frozenset[int]:
     """The unreachable brokers that Metadata may leave out for this client: as in Kafka after `broker.session.timeout.ms`, and for some at once.
 

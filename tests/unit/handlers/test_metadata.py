@@ -305,3 +305,11 @@ def test_a_dead_broker_is_left_out_after_its_session_timeout_unless_this_one_is_
     for silence_ms, controller, listed in ((4_999, 1, [1, 2]), (5_000, 1, [1]), (5_000, -1, [1, 2])):
         world.broker.administration.silence_ms, world.broker.controller.controller_id = silence_ms, controller
         assert [one.node_id for one in client.call(ask("other"), MetadataResponse, 13).brokers] == listed
+
+
+def test_a_controller_that_does_not_respond_is_not_named(world):
+    world.broker.controller.controller_id = 2
+    client = world.client()
+    for running, named in (({1, 2}, 2), ({1}, 1)):
+        world.broker.administration.running = frozenset(running)
+        assert client.call(ask("other"), MetadataResponse, 13).controller_id == named
