@@ -93,7 +93,7 @@ class _Export:
         from chronik._formats.json_records import to_json  # a node does not load the client otherwise
 
         if self._is_meta:
-            yield from ((METADATA, {type(record).__name__: record}) for record in decode_records(payload))
+            yield from ((METADATA, record) for record in decode_records(payload))
             return
         rest = memoryview(payload)
         while rest:
