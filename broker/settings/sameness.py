@@ -96,7 +96,7 @@ _SAME_SETTINGS = """
     log.segment.bytes log.roll.ms log.roll.hours log.roll.jitter.ms log.roll.jitter.hours
 
     auto.create.topics.enable num.partitions auto.leader.rebalance.enable replica.lag.time.max.ms replica.selector.class
-    chronik.replace.node.after.ms chronik.rebalance.after.ms chronik.move.bytes.per.second
+    chronik.replace.node.after.ms chronik.rebalance.after.ms chronik.move.bytes.per.second broker.session.timeout.ms
 
     message.max.bytes max.decompressed.message.bytes socket.request.max.bytes fetch.max.bytes max.request.partition.size.limit telemetry.max.bytes
     compression.type compression.gzip.level compression.lz4.level compression.zstd.level quota.window.num quota.window.size.seconds
